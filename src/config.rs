@@ -108,6 +108,9 @@ pub struct NodeConfig {
     pub stalled_fetch_patience: Duration,
     /// How long a request waits for the origin to confirm that a copy is current. Default 3 s. After that, the copy counts as
     /// stale. This does not limit the update that follows if the origin reports a change.
+    ///
+    /// With the default value, git listings and reads of partly held files wait until the origin has responded or failed. Any other
+    /// value applies to them too, as does [`NodeBuilder::validation_timeout`](crate::NodeBuilder::validation_timeout).
     #[serde(with = "humantime_serde")]
     pub validation_timeout: Duration,
     /// How long "not found" and "forbidden" results are cached. Default 30 s; 0 disables the cache. Updates, pins and

@@ -17,7 +17,8 @@ pub(crate) struct MirrorOptions {
     #[arg(long, env = "DATAD_GIT_MAX_AGE", value_name = "[PREFIX=]TIME", num_args = 1.., value_delimiter = ',')]
     #[serde(default, deserialize_with = "one_or_many")]
     git_max_age: Option<Vec<MaxAge>>,
-    /// With --git: how to respond to a listing when the origin cannot be checked [default: serve]
+    /// With --git: how to respond to a listing when the origin cannot be checked [default: serve, but fail once the origin has
+    /// rejected the credentials for 15 minutes]
     #[arg(long, env = "DATAD_GIT_STALE", value_name = "POLICY")]
     git_stale: Option<Stale>,
     /// With --git: reference prefixes to keep out of mirrors, such as `refs/pull/`. Use the same ones on all nodes
@@ -56,8 +57,10 @@ impl MirrorOptions {
         for prefix in self.git_exclude_refs.iter().flatten() {
             git = git.without_refs(prefix)?;
         }
-        if self.git_stale == Some(Stale::Refuse) {
-            git = git.with_stale_policy(StalePolicy::Refuse);
+        match self.git_stale {
+            Some(Stale::Serve) => git = git.with_stale_policy(StalePolicy::Serve),
+            Some(Stale::Refuse) => git = git.with_stale_policy(StalePolicy::Refuse),
+            None => {}
         }
         if let Some(depth) = self.git_repo_depth {
             git = git.with_repository_depth(depth);

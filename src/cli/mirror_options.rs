@@ -7,7 +7,7 @@ use datad_gossip::{
     config::RefreshPolicy,
     providers::{
         FilesConfig,
-        mirror::{CacheRule, MirrorConfig, MirrorKind},
+        mirror::{CacheRule, IndexFallback, MirrorConfig, MirrorKind},
     },
     syntax::parse_duration,
 };
@@ -18,7 +18,7 @@ use url::Url;
 pub(crate) struct HttpOptions {
     /// Mirror a package registry or web server below `/NAME/`, which defaults to `/KIND/`. KIND is pypi, npm, oci, hf,
     /// cargo, go, maven, conda, apt or files; see docs/mirrors.md. `'npm=URL min-age=3d exempt=@team/*'` holds back new
-    /// releases; see docs/control.md
+    /// releases; see docs/control.md. With `fallback=held`, an outage leads clients to older versions that are held
     #[arg(long, alias = "mirrors", env = "DATAD_MIRROR", value_name = "[NAME:]KIND=URL", num_args = 1.., value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     #[serde(default, deserialize_with = "list_or_tables")]
@@ -46,6 +46,7 @@ pub(crate) struct MirrorSpec {
     directives: String,
     min_age: Duration,
     exempt: Vec<String>,
+    fallback: IndexFallback,
 }
 
 /// The validated rules and the public URL.
@@ -112,6 +113,7 @@ impl HttpPolicy {
         config.public_url.clone_from(&self.public_url);
         (config.min_age, config.min_age_exempt) =
             mirror.map(|mirror| (mirror.min_age, mirror.exempt.clone())).unwrap_or_default();
+        config.fallback = mirror.map(|mirror| mirror.fallback).unwrap_or_default();
         config
     }
 }
@@ -133,6 +135,9 @@ impl MirrorSpec {
                     config.min_age = parse_duration(time).map_err(|error| format!("{directive}: {error}"))?
                 }
                 Some(("exempt", pattern)) => config.min_age_exempt.push(pattern.to_owned()),
+                Some(("fallback", "last")) => config.fallback = IndexFallback::Last,
+                Some(("fallback", "held")) => config.fallback = IndexFallback::Held,
+                Some(("fallback", _)) => return Err(format!("{directive}: expected fallback=held or fallback=last")),
                 _ => others.push(directive),
             }
         }
@@ -144,6 +149,7 @@ impl MirrorSpec {
             directives: others.join(" "),
             min_age: config.min_age,
             exempt: config.min_age_exempt,
+            fallback: config.fallback,
         })
     }
 }
@@ -162,6 +168,7 @@ fn list_or_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
         #[serde(alias = "max-age")]
         max_age: Option<String>,
         deleted: Option<String>,
+        fallback: Option<String>,
         #[serde(alias = "min-age")]
         min_age: Option<String>,
         #[serde(default)]
@@ -172,7 +179,12 @@ fn list_or_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
         let deleted = table.deleted.map(|rule| format!(" deleted={rule}")).unwrap_or_default();
         let min_age = table.min_age.map(|age| format!(" min-age={}", age.replace(' ', ""))).unwrap_or_default();
         let exempt = String::from_iter(table.exempt.iter().map(|pattern| format!(" exempt={pattern}")));
-        format!("{name}:{}={}{max_age}{deleted}{min_age}{exempt}", table.kind.as_ref().unwrap_or(&name), table.url)
+        let fallback = table.fallback.map(|rule| format!(" fallback={rule}")).unwrap_or_default();
+        format!(
+            "{name}:{}={}{max_age}{deleted}{fallback}{min_age}{exempt}",
+            table.kind.as_ref().unwrap_or(&name),
+            table.url
+        )
     };
     let values = match toml::Value::deserialize(deserializer)? {
         toml::Value::Table(tables) => {

@@ -258,7 +258,10 @@ async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
     let upstream = plan.upstream.clone();
     let provider =
         tokio::task::spawn_blocking(move || provider::open(origin, allow, upstream, &data, except)).await??;
-    let builder = Node::builder(plan.name.clone());
+    let mut builder = Node::builder(plan.name.clone());
+    if plan.has_validation_timeout {
+        builder = builder.validation_timeout(plan.config.validation_timeout);
+    }
     #[cfg(feature = "etcd")]
     let builder = match &plan.etcd {
         Some(etcd) => builder.etcd(etcd.clone()),

@@ -66,6 +66,7 @@ pub(super) struct Plan {
     pub(super) shutdown_delay: Duration,
     pub(super) is_child: bool,
     pub(super) is_offline: bool,
+    pub(super) has_validation_timeout: bool,
     pub(super) access_log: Option<PathBuf>,
     pub(super) public_url: Option<url::Url>,
 }
@@ -152,6 +153,7 @@ impl Plan {
             shutdown_delay: own.shutdown_delay.unwrap_or(SHUTDOWN_DELAY),
             is_child: false,
             is_offline,
+            has_validation_timeout: own.has_validation_timeout,
             access_log: own.access_log,
             public_url: own.provider.web.public_url,
             data,

@@ -52,6 +52,7 @@ pub(crate) struct Measured {
     pub(crate) attempts: [(Nature, u64); 4],
     /// Origin checks by result.
     pub(crate) validations: Vec<(&'static str, u64)>,
+    pub(crate) fallbacks: Vec<(&'static str, u64)>,
     pub(crate) links: BTreeMap<NodeName, Link>,
     pub(crate) zone_bytes: Vec<(Flow, u64)>,
     pub(crate) actors: [Actor; 7],
@@ -113,6 +114,7 @@ impl Client {
             attempts: [Nature::First, Nature::Hedge, Nature::Failover, Nature::Retry]
                 .map(|nature| (nature, counts.attempts(nature))),
             validations: shared.routing.validations.counts(),
+            fallbacks: shared.routing.fallbacks.counts(),
             links: shared.peers.net.links(),
             zone_bytes: shared.peers.zone_bytes.totals(),
             actors: [

@@ -12,6 +12,7 @@ use crate::{
     client::Client,
     config::{ConfigError, LastCopies, NodeConfig},
     core::membership::Services,
+    core::router::Wait,
     durable_actors::{Durable, DurableActor, Store},
     key::NodeName,
     key_actors::{ActorType, KeyActor},
@@ -38,6 +39,7 @@ pub struct NodeBuilder {
     folder: Option<PathBuf>,
     http: Option<String>,
     is_offline: bool,
+    validation_timeout: Option<Duration>,
 }
 
 impl NodeBuilder {
@@ -57,6 +59,7 @@ impl NodeBuilder {
             folder: None,
             http: None,
             is_offline: false,
+            validation_timeout: None,
         }
     }
 
@@ -155,6 +158,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Replaces [`NodeConfig::validation_timeout`], and applies it to git listings and partly held files even if it is the default value.
+    /// They are then served as stale whenever the origin is slower than this.
+    #[must_use]
+    pub fn validation_timeout(mut self, timeout: Duration) -> Self {
+        self.validation_timeout = Some(timeout);
+        self
+    }
+
     /// Makes the node serve only what the cluster holds. It never asks its provider to fetch from or validate with an origin, and evicts
     /// no last copy. Other keys fail with [`RouteError::Offline`](crate::RouteError::Offline). Set it on all members.
     #[must_use]
@@ -246,8 +257,13 @@ impl NodeBuilder {
             folder,
             http,
             is_offline,
+            validation_timeout,
             ..
         } = self;
+        let is_explicit =
+            validation_timeout.is_some() || config.validation_timeout != NodeConfig::default().validation_timeout;
+        let long_wait = if is_explicit { Wait::Brief } else { Wait::Verdict };
+        config.validation_timeout = validation_timeout.unwrap_or(config.validation_timeout);
         if is_offline {
             config.last_copies = LastCopies::Keep;
             config.refresh.clear();
@@ -258,8 +274,19 @@ impl NodeBuilder {
             Some(folder) => Arc::new(Machine::with_folder(folder)),
             None => Arc::new(Machine::default()),
         });
-        let plan =
-            Plan { name, config, coordination, credentials, provider, handlers, services, is_offline, world, http };
+        let plan = Plan {
+            name,
+            config,
+            coordination,
+            credentials,
+            provider,
+            handlers,
+            services,
+            is_offline,
+            long_wait,
+            world,
+            http,
+        };
         let node = Node::new(plan.launch().await?);
         let shared = node.running.shared.clone();
         let supervisor = node.running.supervisor.get_cell();

@@ -20,17 +20,16 @@ use crate::{
     key::{Key, NodeName},
     operations::{answers, blocks, key_sets, pull, survey::survey},
     provider::{
-        Answer, Body, Cluster, Feature, OriginState, Presence, Report, Setting, UpdateError, content, deny::DenyList,
+        Answer, Body, Cluster, Feature, OriginState, OriginVerdict, Presence, Report, Setting, UpdateError, content,
+        deny::DenyList,
     },
-    request::{blocks::report_corrupt, derived, route},
+    request::{blocks::report_corrupt, derived, origin_verdict, route},
     route_error::{Attempt, AttemptError, RouteError},
-    runtime::{Shared, nested::without_slot, ports::registry::Which},
+    runtime::{Shared, nested::without_slot, origin_watch, ports::registry::Which},
 };
 
 /// A client waits for the survey, and this many probes usually decide it.
 const SURVEY_CONCURRENCY: usize = 17;
-/// How long a request with a fallback waits for an origin that hangs. Clients probe names one after the other.
-const HANG_WAIT: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Attaches the mirrors of the node's provider.
@@ -122,12 +121,17 @@ impl Cluster for Handle {
     fn origin_state(&self, key: &Key) -> OriginState {
         let Some(shared) = self.shared.upgrade() else { return OriginState::default() };
         let now = shared.context.uptime();
-        let origin = shared.routing.origins.name_of(key);
-        let hangs = shared.routing.validations.breaker().hangs(now, &origin);
-        OriginState {
-            is_failing: hangs || shared.context.is_offline || shared.routing.origins.health().is_failing(now, &origin),
-            wait: if hangs { HANG_WAIT } else { shared.context.config.validation_wait() },
-        }
+        let origins = &shared.routing.origins;
+        let origin = origins.name_of(key);
+        let is_offline = shared.context.is_offline;
+        let is_failing = is_offline || origins.has_fetch_failed(key) || origins.health().is_failing(now, &origin);
+        let validation_timeout = shared.context.config.validation_wait();
+        OriginState { is_failing, is_offline, validation_timeout, wait: origins.brief_wait(key) }
+    }
+
+    async fn origin_verdict(&self, key: &Key) -> OriginVerdict {
+        let Some(shared) = self.shared.upgrade() else { return OriginVerdict::Unknown };
+        origin_verdict::of_check(&shared, key).await
     }
 
     fn report(&self, key: &Key, report: Report) {
@@ -136,16 +140,13 @@ impl Cluster for Handle {
         let origin = routing.origins.name_of(key);
         match report {
             Report::Answered(answer) => answers::share(&shared, key, answer.as_ref()),
-            Report::Delivered => routing.validations.breaker().end_silence(&origin),
+            // A HEAD request ends with its client, so only a probe can tell how it would have ended.
             Report::TimedOut => {
-                let now = shared.context.uptime();
-                let name = shared.lookup.policy.ancestors(key).next().unwrap_or_else(|| key.clone());
-                let mut breaker = routing.validations.breaker();
-                // A brief wait does not show that the origin still hangs.
-                if !breaker.hangs(now, &origin) {
-                    breaker.note_silence(now, &origin, name);
+                if routing.origins.admit_probe(key) {
+                    origin_watch::start_probe(routing, key.clone());
                 }
             }
+            Report::FellBack(kind) => routing.fallbacks.record(shared.context.uptime(), origin, key, kind),
             Report::Corrupt => report_corrupt(&shared, key),
             Report::Deleted => routing.origins.record_deleted(key),
         }

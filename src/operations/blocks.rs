@@ -2,6 +2,9 @@
 //!
 //! Requests fetch only the blocks that they read. A pin or an explicit update fetches all of them, and a new version of a
 //! file forgets the blocks of the old one.
+//!
+//! If the old version was complete, the new one is *refilled*. A small replicated key marks the file until that has succeeded, so
+//! the refill survives restarts and further changes.
 
 use std::{
     collections::BTreeSet,
@@ -14,13 +17,16 @@ use http::Request;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{forget, key_sets, update::create};
+use super::{forget, key_sets, pull, update::create};
 use crate::{
-    core::registry::Changes,
+    core::registry::{Changes, HolderState},
     key::{Key, NodeName},
-    net::wire::Purpose,
-    provider::{self, Block, BlockMap, BoxError, UpdateError, digest::Digest},
-    request::blocks::{fits_in_cache, verify},
+    net::wire::{Ensured, Purpose},
+    provider::{self, Block, BlockMap, BoxError, DataVersion, UpdateError, digest::Digest},
+    request::{
+        blocks::{completeness::awaits_refill, fits_in_cache, is_cold, verify},
+        derived,
+    },
     route_error::RouteError,
     runtime::{
         Shared,
@@ -32,7 +38,7 @@ use crate::{
 
 /// Concurrent fetches for one file. Fewer than for a download, to leave updaters for clients.
 const FETCH_CONCURRENCY: usize = 3;
-/// How often the missing blocks of a pinned file are retried.
+/// How often the missing blocks of a file are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -103,7 +109,7 @@ pub(crate) async fn maintain(shared: Arc<Shared>) {
         return;
     };
     queue.all_changed();
-    tokio::join!(biased; follow_changes(&shared, &intents, &queue), complete_pinned(&shared, &queued), follow_links(&shared));
+    tokio::join!(biased; follow_changes(&shared, &intents, &queue), complete_queued(&shared, &queued), follow_links(&shared));
 }
 
 /// Reports shared content as changed when a pinned key links to it, because it inherits the pin.
@@ -124,15 +130,19 @@ async fn follow_links(shared: &Shared) {
 }
 
 /// Forgets replaced blocks, and adds files that may need their blocks to `queue`.
-async fn follow_changes(shared: &Shared, intents: &Watch, queue: &Watches) {
+async fn follow_changes(shared: &Arc<Shared>, intents: &Watch, queue: &Watches) {
     loop {
         tokio::select! {
             biased;
             change = shared.routing.blocks.next_change() => match change {
-                FileChange::PinnedFileUpdated(file) => queue.changed(&file),
+                FileChange::NeedsBlocks(file) => queue.changed(&file),
+                FileChange::Split(file) => {
+                    mark_for_refill(shared, &file).await;
+                    queue.changed(&file);
+                }
                 FileChange::Replaced(map) => {
-                    let known = Vec::from_iter(map.blocks().filter(|block| shared.lookup.index.contains(block)));
-                    forget_blocks(shared, &map.version().file, &known).await;
+                    retire(shared, &map).await;
+                    queue.changed(&map.version().file);
                 }
                 FileChange::Corrupt { file, blocks, forgotten } => {
                     forget_blocks(shared, &file, &blocks).await;
@@ -147,22 +157,45 @@ async fn follow_changes(shared: &Shared, intents: &Watch, queue: &Watches) {
     }
 }
 
+/// Forgets the blocks of a replaced version, and marks its file if they were complete.
+async fn retire(shared: &Arc<Shared>, map: &BlockMap) {
+    let file = &map.version().file;
+    let was_complete = || map.blocks().all(|block| !is_cold(shared, &block));
+    if !was_complete() {
+        // The claims of the last blocks may still be on their way.
+        pull::sync(shared).await;
+    }
+    if was_complete() {
+        mark_for_refill(shared, file).await;
+    }
+    let known = Vec::from_iter(map.blocks().filter(|block| shared.lookup.index.contains(block)));
+    forget_blocks(shared, file, &known).await;
+}
+
+async fn mark_for_refill(shared: &Arc<Shared>, file: &Key) {
+    if shared.lookup.policy.pinned(file).is_some() {
+        return;
+    }
+    let Some(mark) = Block::refill_mark_of(file) else { return };
+    if !derived::store(shared, &mark, "1".into()).await {
+        warn!(key = %file, "cannot schedule the download of the file's new version");
+    } else if !awaits_refill(shared, file) {
+        pull::sync(shared).await;
+    }
+}
+
 async fn forget_blocks(shared: &Shared, file: &Key, blocks: &[Key]) {
     if let Err(error) = forget::children(&shared.into(), file, blocks).await {
         warn!(key = %file, %error, "cannot forget replaced or corrupt blocks");
     }
 }
 
-/// Completes the pinned files that this node holds. All their holders do so, and share each fetch.
-async fn complete_pinned(shared: &Arc<Shared>, queued: &Watch) {
+/// Completes the pinned files that this node holds, and those that await a refill. Nodes share each fetch.
+async fn complete_queued(shared: &Arc<Shared>, queued: &Watch) {
     while !shared.disk.scanned.load(Ordering::Acquire) || shared.context.uptime() < shared.lookup.settled_at() {
         sleep(STARTUP_POLL_INTERVAL).await;
     }
-    let is_candidate = |key: &Key| {
-        let lookup = &shared.lookup;
-        let policy = &shared.lookup.policy;
-        lookup.own_claim(key).is_some() && policy.pinned(key).is_some() && Block::parse(key).is_none()
-    };
+    let is_candidate = |key: &Key| is_pinned_here(shared, key) || Block::marked_file(key).is_some();
     let mut failed = BTreeSet::new();
     let mut retry = Box::pin(sleep(RETRY_INTERVAL));
     loop {
@@ -177,15 +210,10 @@ async fn complete_pinned(shared: &Arc<Shared>, queued: &Watch) {
                 }
             },
         };
-        for file in files {
-            if is_candidate(&file)
-                && let Err(error) = complete(shared, &file, &shared.context.name).await
-            {
-                warn!(key = %file, %error, "cannot fetch the blocks of a pinned file");
-                if matches!(error, RouteError::NotFound { .. }) {
-                    // The origin has another version.
-                    shared.ports.updater.note_refresh(file.clone(), Vec::new());
-                }
+        for key in files {
+            let file = Block::marked_file(&key).unwrap_or(key);
+            if let Err(error) = complete_if_wanted(shared, &file).await {
+                warn!(key = %file, %error, "cannot fetch the missing blocks of a file");
                 // An origin that keeps sending corrupt content would be downloaded without end.
                 if let Some(mount) = shared.context.mount_of(&file)
                     && mount.0.was_corrupt(&file).await
@@ -197,4 +225,42 @@ async fn complete_pinned(shared: &Arc<Shared>, queued: &Watch) {
             }
         }
     }
+}
+
+fn is_pinned_here(shared: &Shared, key: &Key) -> bool {
+    shared.lookup.own_claim(key).is_some() && shared.lookup.policy.pinned(key).is_some() && Block::parse(key).is_none()
+}
+
+async fn complete_if_wanted(shared: &Arc<Shared>, file: &Key) -> Result<(), RouteError> {
+    let is_refill = awaits_refill(shared, file) && !shared.context.is_offline;
+    if !is_refill && !is_pinned_here(shared, file) {
+        return Ok(());
+    }
+    let holder = match shared.lookup.own_claim(file) {
+        Some(_) => Some(shared.context.name.clone()),
+        None => shared.lookup.holders_by_preference(file).into_iter().next(),
+    };
+    let Some(holder) = holder else { return Ok(()) };
+    let version = claimed_version(shared, file).await;
+    let result = complete(shared, file, &holder).await;
+    let is_over = match &result {
+        // Only a current holder can tell that these were the blocks of the newest version.
+        Ok(()) => {
+            shared.lookup.own_claim(file) == Some(HolderState::Ready) && claimed_version(shared, file).await == version
+        }
+        // The origin has another version, or none.
+        Err(RouteError::NotFound { .. }) => {
+            let refreshed = shared.ports.updater.refresh(file.clone(), Vec::new()).await;
+            holder == shared.context.name && matches!(refreshed, Ok(Ensured::NotFound))
+        }
+        Err(_) => false,
+    };
+    if is_refill && is_over {
+        forget_blocks(shared, file, Block::refill_mark_of(file).as_slice()).await;
+    }
+    result
+}
+
+async fn claimed_version(shared: &Shared, file: &Key) -> Option<DataVersion> {
+    Some(shared.ports.registry.versions(file.clone(), Vec::new()).await.ok()?.known)
 }

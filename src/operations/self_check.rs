@@ -6,15 +6,14 @@
 use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{FutureExt, future::join_all};
+use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::last_copy::probe;
 use crate::{
-    core::{membership::OriginProblem, updater::truncate},
+    core::updater::truncate,
     provider::UpdateError,
-    runtime::{Context, Shared},
+    runtime::{Context, Shared, origin_watch::start_probe},
 };
 
 /// The record that a test write replaces.
@@ -91,20 +90,8 @@ async fn watch_origins(shared: &Shared) {
         sleep(ORIGIN_INTERVAL).await;
         let mut lasting = failing();
         lasting.retain(|problem| before.iter().any(|earlier| earlier.origin == problem.origin));
-        join_all(lasting.into_iter().map(|problem| probe_origin(shared, problem))).await;
-    }
-}
-
-async fn probe_origin(shared: &Shared, OriginProblem { origin, example, .. }: OriginProblem) {
-    let origins = &shared.routing.origins;
-    if origins.rate_limit(&example).is_some() || origins.reserve(&example, Duration::ZERO).is_none() {
-        return;
-    }
-    match probe(&shared.context, origins, &example).await {
-        Ok(None) | Err(UpdateError::Failed(_)) => {}
-        Err(UpdateError::Unavailable(_) | UpdateError::Loop(_)) => {
-            origins.health().record_failed_probe(shared.context.uptime(), &origin)
+        for problem in lasting {
+            start_probe(routing, problem.example);
         }
-        _ => origins.health().record_response(&origin),
     }
 }

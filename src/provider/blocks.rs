@@ -20,6 +20,7 @@ use super::{body::Body, errors::UpdateError, header_names::BLOCK_MAP};
 use crate::key::{KEY_BYTES_MAX, Key};
 
 const MARKER: &str = "/%62lock/";
+const REFILL_MARK: &str = "/%62lock/1.refill/0-1";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 /// The most blocks of one file, which bounds its share of the registry.
 const BLOCKS_MAX: u64 = 1 << 16;
@@ -160,6 +161,16 @@ impl Block {
     /// Returns the key for the checksums of a verified file. It has the form of a block, so that it belongs to the file.
     pub(crate) fn checksums_of(file: &Key) -> Option<Key> {
         Key::new(format!("{file}{MARKER}1.sums/0-1")).ok()
+    }
+
+    /// Returns the key that exists while a file that was complete lacks blocks of its new version. It has the form of a block too.
+    pub(crate) fn refill_mark_of(file: &Key) -> Option<Key> {
+        Key::new(format!("{file}{REFILL_MARK}")).ok()
+    }
+
+    /// Returns the file whose refill mark is `key`, if it is one.
+    pub(crate) fn marked_file(key: &Key) -> Option<Key> {
+        Key::new(key.as_str().strip_suffix(REFILL_MARK)?).ok()
     }
 
     /// Returns whether it is as cheap to fetch as a small file.

@@ -6,6 +6,8 @@ use super::version::DataVersion;
 
 /// The value of [`VALIDATION`](crate::provider::VALIDATION) after a successful validation.
 pub(crate) const FRESH: &str = "fresh";
+/// Its value once the credentials have been rejected for too long. In a request, it tells the provider to refuse.
+pub(crate) const REVOKED: &str = "revoked";
 
 /// How fresh the data for a request must be; see [`Provider::freshness`](super::Provider::freshness).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,6 +13,7 @@ pub const AT_LEAST: HeaderName = HeaderName::from_static("x-datad-at-least");
 pub const SECOND_OPINION: HeaderName = HeaderName::from_static("x-datad-second-opinion");
 /// The response header that reports the validation of a request with a [maximum age](super::Freshness::MaxAge). Its value is `fresh`, or
 /// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
+/// A git listing that is refused because of the node's credentials has `revoked`.
 pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
 /// The request header that identifies a client, for providers that schedule their work fairly. Its opaque value is the
 /// same at every node. Requests of the application itself and of copying peers have none.
@@ -29,6 +30,8 @@ pub(crate) const INTERNAL_REDIRECT: HeaderName = HeaderName::from_static("x-data
 pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("x-datad-age-ms");
 /// The response header with a [`BlockMap`](super::BlockMap). Such a response has no body: the node assembles it from the blocks.
 pub(crate) const BLOCK_MAP: HeaderName = HeaderName::from_static("datad-blocks");
+/// The same map in a response that needs no body, such as that to HEAD. The entry node removes it.
+pub(crate) const SPLIT: HeaderName = HeaderName::from_static("x-datad-split");
 /// The standard header by which a client marks a prefetch. The gateway keeps it.
 pub(crate) const SEC_PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
 /// Marks the stored form of a document.

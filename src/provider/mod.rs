@@ -34,6 +34,7 @@ pub(crate) mod problem;
 pub(crate) mod repository;
 pub(crate) mod scope;
 mod scrub_throttle;
+pub(crate) mod silence;
 pub(crate) mod tier;
 mod update;
 mod version;
@@ -74,10 +75,13 @@ pub use self::{
 pub(crate) use self::{
     blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
     errors::is_shortage,
-    freshness::FRESH,
+    freshness::{FRESH, REVOKED},
     header_names::BLOCK_MAP,
     messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies, reply},
-    mount::{Answer, Cluster, Feature, FetchQuota, HEADER, MountError, OriginState, Presence, QUERY, Report, Setting},
+    mount::{
+        Answer, Cluster, FallbackKind, Feature, FetchQuota, HEADER, MountError, OriginProbe, OriginState,
+        OriginVerdict, Presence, QUERY, Report, Setting,
+    },
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy, WholeKey},
     update::{NoPeers, Progress},
     version::AskedAt,

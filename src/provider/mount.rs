@@ -213,8 +213,59 @@ pub(crate) enum Feature<'a> {
 pub(crate) struct OriginState {
     /// The node is offline, or its latest request has failed.
     pub(crate) is_failing: bool,
-    /// How long a request that has a fallback waits for it.
+    pub(crate) is_offline: bool,
+    pub(crate) validation_timeout: Duration,
+    /// How long a request waits before it gets the origin's last answer. After a failure, that is shorter.
     pub(crate) wait: Duration,
+}
+
+/// The end of a wait for a silent origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OriginVerdict {
+    Failed,
+    Answered,
+    /// No holder could be asked.
+    Unknown,
+}
+
+/// A request extension: the request tests the origin. It fails as soon as its key counts as failed, although the fetch goes on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OriginProbe;
+
+/// How a fallback relates to the current answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FallbackKind {
+    /// The origin's last answer, or the same content under another key.
+    Equal,
+    /// Another representation, which can be validated.
+    Variant,
+    /// An earlier target of a tag or a branch, or an earlier generation of an index.
+    Earlier,
+    /// The current index, which leads to older versions. Lock files make that possible for most packages at most times.
+    Steered,
+}
+
+impl FallbackKind {
+    pub(crate) const ALL: [Self; 4] = [Self::Equal, Self::Variant, Self::Earlier, Self::Steered];
+
+    /// Returns its name in metrics.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Equal => "equal",
+            Self::Variant => "variant",
+            Self::Earlier => "earlier",
+            Self::Steered => "steered",
+        }
+    }
+
+    pub(crate) fn describe(self) -> &'static str {
+        match self {
+            Self::Equal => "a remembered answer",
+            Self::Variant => "another variant",
+            Self::Earlier => "an earlier generation",
+            Self::Steered => "an index that leads to held versions",
+        }
+    }
 }
 
 /// What a mirror has found out about a key.
@@ -222,9 +273,9 @@ pub(crate) struct OriginState {
 pub(crate) enum Report {
     /// An answer, or its end, for the other nodes that would fetch the key.
     Answered(Option<Answer>),
-    Delivered,
     /// A request has stopped waiting for the origin.
     TimedOut,
+    FellBack(FallbackKind),
     /// A download has failed its digest.
     Corrupt,
     /// The origin lacks it, but the copy stays.
@@ -274,6 +325,9 @@ pub(crate) trait Cluster: Send + Sync {
     async fn recall(&self, key: &Key) -> Option<Answer>;
 
     fn origin_state(&self, key: &Key) -> OriginState;
+
+    /// Waits until the origin has answered a check of the held `key`, or has failed.
+    async fn origin_verdict(&self, key: &Key) -> OriginVerdict;
 
     /// Waits until the rate limits allow a short origin request outside of an update.
     async fn pace(&self, key: &Key) -> Result<(), UpdateError>;

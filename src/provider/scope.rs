@@ -1,12 +1,12 @@
 //! Validation of only the part of a key that a request reads, such as one branch of a repository.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, time::Duration};
 
 use async_trait::async_trait;
-use http::request::Parts;
+use http::{Response, request::Parts};
 use serde::{Deserialize, Serialize};
 
-use super::{UpdateContext, UpdateError, Validation, version::DataVersion};
+use super::{UpdateContext, UpdateError, Validation, body::Body, version::DataVersion};
 use crate::key::Key;
 
 /// A set of names within a key, given by their prefixes. These are sorted, and none starts with another.
@@ -74,6 +74,16 @@ pub trait Scoped: Send + Sync {
     /// Tells the operator why the latest request to the origin failed, if its error hides that from clients.
     fn hidden_cause(&self, _key: &Key) -> Option<String> {
         None
+    }
+
+    /// Returns how long a copy is served as stale while the origin denies the credentials of all holders.
+    fn denial_grace(&self) -> Duration {
+        Duration::MAX
+    }
+
+    /// Tells the user that the last validation has failed for `reason`, if `response` has a way to do so.
+    fn warn_stale(&self, response: Response<Body>, _reason: &str) -> Response<Body> {
+        response
     }
 }
 

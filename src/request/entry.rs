@@ -3,25 +3,29 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response};
 use tracing::Instrument;
 
 use super::{
     age,
-    blocks::{assemble, needs_assembly},
+    blocks::{Confirmed, assemble, completeness, needs_assembly},
     early_response::send,
     hit::from_memory,
     policy::ServeStale,
     route::Router,
-    zone_reads,
+    stale_warning, zone_reads,
 };
 use crate::{
-    core::{registry::HolderState, router::needs_validation},
+    core::{
+        registry::HolderState,
+        router::{StaleReason, Wait, needs_validation},
+    },
     key::Key,
     provider::{
         self, AT_LEAST, AtLeast, Body, CacheOutcome, Freshness, ServedBy, ToHandler, VALIDATION,
         expiry::{ANY_AGE, Lifetime},
-        header_names::MAX_AGE,
+        header_names::{MAX_AGE, SPLIT},
         version_in,
     },
     route_error::RouteError,
@@ -65,13 +69,23 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
             parts.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
             response = Box::pin(send_once(shared, key, &parts, provider::empty(), None)).await?;
         }
-        let Some(lifetime) = lifetime else { return with_blocks(shared, key, &parts, response).await };
+        let Some(lifetime) = lifetime else {
+            let response = with_blocks(shared, key, &parts, response).await?;
+            return Ok(stale_warning::add(shared, key, &parts, response).await);
+        };
         let mut copy = age::of_response(shared, key, began, &mut response);
         // A failed precondition lacks the headers that give its lifetime.
         let limit = if response.status().is_client_error() { Some(Duration::ZERO) } else { age::client_limit(&parts) };
-        if let Some(max_age) = needs_validation(lifetime, limit, &copy) {
+        let expired = needs_validation(lifetime, limit, &copy);
+        if (expired.is_some() || !copy.is_fetched)
+            && completeness::is_partial(shared, key, lifetime, response.headers())
+        {
+            response = serve_partial(shared, key, &parts, response).boxed().await?;
+            copy = age::of_response(shared, key, began, &mut response);
+        } else if let Some(max_age) = expired {
             drop(response);
-            response = Box::pin(send_once(shared, key, &parts, provider::empty(), Some(max_age))).await?;
+            response =
+                Box::pin(send_once(shared, key, &parts, provider::empty(), Some(Recheck::Expired(max_age)))).await?;
             copy = age::of_response(shared, key, began, &mut response);
         }
         let mut response = with_blocks(shared, key, &parts, response).await?;
@@ -87,11 +101,61 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
     routed.instrument(trace::span!("route", %key)).await
 }
 
-/// Routes a request. `max_age` is set if an earlier response to it had expired.
-async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, max_age: Option<Duration>) -> Routed {
+/// Turns this node's `response` about a split file into one for a peer that knows no blocks.
+pub(crate) async fn complete_for_peer(
+    shared: &Arc<Shared>,
+    key: &Key,
+    request: &Parts,
+    mut response: Response<Body>,
+) -> Routed {
+    let lifetime = match &shared.context.provider {
+        Some(provider) if provider.freshness(key, request, &[]) == Freshness::ByHeaders => Some(Lifetime::Origin),
+        _ => shared.context.mount_of(key).and_then(|mount| mount.0.verbatim_lifetime(key)),
+    };
+    if lifetime.is_some_and(|lifetime| completeness::is_partial(shared, key, lifetime, response.headers())) {
+        response = serve_partial(shared, key, request, response).boxed().await?;
+    }
+    with_blocks(shared, key, request, response).await
+}
+
+/// Replaces the `unchecked` response about a partly held file with one that the origin has confirmed, unless it fails.
+async fn serve_partial(shared: &Arc<Shared>, key: &Key, request: &Parts, unchecked: Response<Body>) -> Routed {
+    completeness::resume_refill(shared, key);
+    if completeness::starts_cold(shared, key, unchecked.headers()) {
+        let asked_at = shared.context.uptime();
+        let response = with_blocks(shared, key, request, unchecked).await?;
+        if response.extensions().get::<Confirmed>().is_some() {
+            if let Some(version) = version_in(response.headers()) {
+                shared.routing.validations.confirm(key, version, asked_at, Duration::ZERO);
+            }
+            return Ok(response);
+        }
+    }
+    let response = send_once(shared, key, request, provider::empty(), Some(Recheck::Partial)).await?;
+    if response.headers().get(VALIDATION).is_some_and(|state| state == StaleReason::Deleted.label()) {
+        return Err(RouteError::NotFound { key: key.clone() });
+    }
+    Ok(response)
+}
+
+/// Why a request is routed again, with a validation.
+#[derive(Debug, Clone, Copy)]
+enum Recheck {
+    /// The first response was older than this.
+    Expired(Duration),
+    /// The file is only partly held.
+    Partial,
+}
+
+async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, recheck: Option<Recheck>) -> Routed {
     let mut router = Router::new(shared.clone(), key.clone(), Request::from_parts(parts.clone(), body)).await?;
-    if let Some(max_age) = max_age {
-        router.policy.max_age = Some((max_age, ServeStale::IfUpdateFails));
+    if let Some(recheck) = recheck {
+        let (max_age, serve_stale, wait) = match recheck {
+            Recheck::Expired(max_age) => (max_age, ServeStale::IfUpdateFails, Wait::Brief),
+            Recheck::Partial => (Duration::ZERO, ServeStale::IfCheckFails, shared.context.long_wait),
+        };
+        router.policy.max_age = Some((max_age, serve_stale));
+        router.policy.wait = wait;
         router.parts.headers.insert(MAX_AGE, u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX).into());
     }
     if let Some(response) = router.try_local() {
@@ -103,12 +167,12 @@ async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, m
     }
 }
 
-async fn with_blocks(shared: &Arc<Shared>, key: &Key, request: &Parts, response: Response<Body>) -> Routed {
+async fn with_blocks(shared: &Arc<Shared>, key: &Key, request: &Parts, mut response: Response<Body>) -> Routed {
     if needs_assembly(&response) {
-        Box::pin(assemble(shared, key, request.clone(), response)).await
-    } else {
-        Ok(response)
+        response = assemble(shared, key, request.clone(), response).boxed().await?;
     }
+    response.headers_mut().remove(SPLIT);
+    Ok(response)
 }
 
 fn here(shared: &Shared) -> ServedBy {

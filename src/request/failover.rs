@@ -10,13 +10,17 @@
 //! The node that failed drives the failover, because only it knows the cause, and it learns from the result whether it or
 //! the origin is at fault. It asks at most [`FAILOVERS_MAX`] nodes in turn, which never fail over themselves. It holds no
 //! updater meanwhile, so two nodes can fail over to each other.
+//!
+//! While a validation is overdue, the next nodes ask the origin too, without a download. One that gets an answer first takes over.
+//! If the origin hangs, their clocks have then run side by side.
 
 use std::{sync::Arc, time::Duration};
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::validator::validate_here;
+use super::{origin_check::until_overdue, stale_warning, validator::validate_here};
 use crate::{
     core::{
         placement::FAILOVERS_MAX,
@@ -25,12 +29,17 @@ use crate::{
         updater::{Elsewhere, NodeFault, OriginAccess},
     },
     key::{Key, NodeName},
-    net::wire::{
-        Ensured, NodeRequest, Rejection,
-        calls::{self, FetchKind},
+    net::{
+        CallError,
+        wire::{
+            Ensured, NodeRequest, Rejection,
+            calls::{self, FetchKind},
+        },
     },
-    provider::{Scope, UpdateReason},
-    runtime::{Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest},
+    provider::UpdateReason,
+    runtime::{
+        Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest, validations::ValidationTerms,
+    },
 };
 
 /// How often a waiting fetch checks whether this node has lost the origin.
@@ -107,29 +116,26 @@ impl<'a> Failover<'a> {
     }
 
     /// Asks the next nodes to validate the key until one gets a response from the origin. No call starts after `until`.
-    async fn validate(&self, fault: NodeFault, scope: &Scope, max_age: Duration, until: Instant) -> Option<Validated> {
-        let key = self.key;
-        let max_age_ms = max_age.as_millis().try_into().unwrap_or(u64::MAX);
+    async fn validate(
+        &self,
+        fault: NodeFault,
+        nodes: Vec<NodeName>,
+        terms: &ValidationTerms,
+        until: Instant,
+    ) -> Option<Validated> {
         let mut last = None;
-        for node in self.next_nodes(fault).into_iter().take_while(|_| Instant::now() < until) {
-            if !self.holders().contains(&node) {
-                self.call(&node, calls::KeepCopy { key: key.clone() }).await;
-            }
-            let call = calls::Validate { key: key.clone(), max_age_ms };
-            let reply = if scope.is_all() {
-                self.call(&node, calls::ValidateInstead(call)).await
-            } else {
-                self.call(&node, calls::ValidateScope { call, scope: scope.clone(), may_fail_over: false }).await
-            };
-            match reply {
+        for node in nodes.into_iter().take_while(|_| Instant::now() < until) {
+            self.give_copy(&node).await;
+            match self.call(&node, terms.to_call(self.key, false)).await {
                 Some(Validated::Fresh { version, age_ms }) => {
                     if age_ms == 0 {
                         self.record(fault, Elsewhere::Responded);
                     }
                     return Some(Validated::FreshAt { node, version });
                 }
-                Some(verdict) if !may_be_own_failure(&verdict) => return Some(verdict),
                 // A known change outweighs a failed check.
+                Some(Validated::Stale(_)) if matches!(last, Some(Validated::UpdateFailed(_))) => {}
+                Some(verdict) if !may_be_own_failure(&verdict) => return Some(verdict),
                 _ if matches!(last, Some(Validated::UpdateFailed(_))) => {}
                 failure => last = failure.or(last),
             }
@@ -138,6 +144,64 @@ impl<'a> Failover<'a> {
             self.record(fault, Elsewhere::Failed);
         }
         last.filter(|last| matches!(last, Validated::UpdateFailed(_)))
+    }
+
+    /// Lets `nodes` ask the origin concurrently. Returns the first that gets an answer, or else the failures of those that reply.
+    async fn first_answered(
+        &self,
+        nodes: Vec<NodeName>,
+        terms: &ValidationTerms,
+    ) -> Result<NodeName, Vec<StaleReason>> {
+        let mut replies = FuturesUnordered::new();
+        for node in nodes {
+            replies.push(async move {
+                self.give_copy(&node).await;
+                let call = calls::AskOrigin { key: self.key.clone(), scope: terms.scope.clone(), wait: terms.wait };
+                (self.try_call(&node, call).await, node)
+            });
+        }
+        let mut failures = Vec::new();
+        while let Some((reply, node)) = replies.next().await {
+            match reply {
+                // A member of 0.5.0 can only tell by a validation.
+                Ok(None | Some(StaleReason::Deleted)) | Err(CallError::Unknown) => return Ok(node),
+                Ok(Some(reason)) => failures.push(reason),
+                Err(_) => {}
+            }
+        }
+        Err(failures)
+    }
+
+    /// Moves an overdue validation to a node whose check is answered sooner.
+    async fn hedge(&self, shared: &Shared, terms: &ValidationTerms) -> Option<Validated> {
+        let node = self.first_answered(self.next_nodes(NodeFault::Route), terms).await.ok()?;
+        // If this node has its answer by now, both would download the change.
+        until_overdue(shared, &(self.key.clone(), terms.scope.clone())).await;
+        let validated = self.validate(NodeFault::Route, vec![node], terms, self.deadline).await;
+        validated.filter(|validated| *validated != Validated::Stale(StaleReason::Timeout))
+    }
+
+    /// Tries the credentials of the other holders. If all are denied, the copy is served as stale only for `grace`.
+    async fn after_denial(&self, terms: &ValidationTerms, grace: Duration) -> Validated {
+        let denied = Validated::Stale(StaleReason::Denied);
+        let mut others = self.holders();
+        others.retain(|node| node != self.lookup.view.load().me());
+        let failures = match self.first_answered(others, terms).await {
+            Ok(node) => {
+                return self.validate(NodeFault::Local, vec![node], terms, self.deadline).await.unwrap_or(denied);
+            }
+            Err(failures) => failures,
+        };
+        let are_all_denied = failures.iter().all(|reason| *reason == StaleReason::Denied);
+        let is_lasting = self.origins.denied_for(self.key).is_some_and(|time| time >= grace);
+        if are_all_denied && is_lasting { Validated::Stale(StaleReason::Revoked) } else { denied }
+    }
+
+    /// Makes `node` a holder, because only those can validate.
+    async fn give_copy(&self, node: &NodeName) {
+        if !self.holders().contains(node) {
+            self.call(node, calls::KeepCopy { key: self.key.clone() }).await;
+        }
     }
 
     /// Returns the nodes to ask: for a refresh the other holders first, and then the nodes that could take the key.
@@ -153,11 +217,16 @@ impl<'a> Failover<'a> {
     }
 
     async fn call<R: NodeRequest>(&self, node: &NodeName, request: R) -> Option<R::Answer> {
+        let reply = self.try_call(node, request).await;
+        reply.inspect_err(|error| debug!(key = %self.key, %node, %error, "cannot fail over")).ok()
+    }
+
+    async fn try_call<R: NodeRequest>(&self, node: &NodeName, request: R) -> Result<R::Answer, CallError> {
         debug!(key = %self.key, %node, "failing over");
         let call = Box::pin(async { self.peers.peer(node).await?.call(request, self.time_left()).await });
         tokio::select! {
-            reply = call => reply.inspect_err(|error| debug!(key = %self.key, %node, %error, "cannot fail over")).ok(),
-            _ = self.lookup.view.wait_for(|view| !view.is_alive(node)) => None,
+            reply = call => reply,
+            _ = self.lookup.view.wait_for(|view| !view.is_alive(node)) => Err(CallError::Broken(format!("{node} died"))),
         }
     }
 
@@ -180,37 +249,45 @@ impl<'a> Failover<'a> {
 ///
 /// # Errors
 /// This node has no usable copy.
-pub(crate) async fn validate(
-    shared: &Arc<Shared>,
-    key: &Key,
-    scope: &Scope,
-    max_age: Duration,
-) -> Result<Validated, Rejection> {
-    let started = Instant::now();
+pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &ValidationTerms) -> Result<Validated, Rejection> {
     let limit = shared.context.config.request_patience;
-    let origins = &shared.routing.origins;
-    let own = validate_here(shared, key, scope, max_age).await?;
-    let (fault, until) = match &own {
-        own if !may_be_own_failure(own) => (None, started),
-        // Leave time to serve the stale copy.
-        Validated::Stale(_) => ((!origins.is_down_for_all(key)).then_some(NodeFault::Route), started + limit / 2),
-        _ => (origins.own_fault(key), started + limit),
+    let failover = Failover::new(shared, key, FetchKind::Refresh, Instant::now() + limit);
+    let own = validate_here(shared, key, terms, Some(Box::pin(failover.hedge(shared, terms)))).await?;
+    let scoped = shared.context.provider.as_ref().and_then(|provider| provider.scoped(key));
+    let outcome = match (own, scoped.map(|scoped| scoped.denial_grace())) {
+        (Validated::Stale(StaleReason::Denied), Some(grace)) => Box::pin(failover.after_denial(terms, grace)).await,
+        // An upstream tier refuses, but this one is set to serve.
+        (Validated::Stale(StaleReason::Revoked), None | Some(Duration::MAX)) => Validated::Stale(StaleReason::Denied),
+        (own, _) if may_be_own_failure(&own) => Box::pin(validate_elsewhere(&failover, own, terms, limit)).await,
+        (own, _) => own,
     };
-    let Some(fault) = fault else { return Ok(own) };
-    let failover = Failover::new(shared, key, FetchKind::Refresh, started + limit);
-    Ok(match Box::pin(failover.validate(fault, scope, max_age, until)).await {
+    stale_warning::record(shared, key, &outcome);
+    Ok(outcome)
+}
+
+/// Returns the result of other nodes if it is better than this node's `own` failure. `limit` is the request timeout.
+async fn validate_elsewhere(
+    failover: &Failover<'_>,
+    own: Validated,
+    terms: &ValidationTerms,
+    limit: Duration,
+) -> Validated {
+    let Failover { origins, key, deadline, .. } = *failover;
+    let (fault, until) = match own {
+        // Leave time to serve the stale copy.
+        Validated::Stale(_) => ((!origins.is_down_for_all(key)).then_some(NodeFault::Route), deadline - limit / 2),
+        _ => (origins.own_fault(key), deadline),
+    };
+    let Some(fault) = fault else { return own };
+    match failover.validate(fault, failover.next_nodes(fault), terms, until).await {
         // The old copy must not be served once the origin is known to have changed.
         Some(Validated::Stale(_)) if matches!(own, Validated::UpdateFailed(_)) => own,
         other => other.unwrap_or(own),
-    })
+    }
 }
 
 fn may_be_own_failure(outcome: &Validated) -> bool {
-    matches!(
-        outcome,
-        Validated::Stale(StaleReason::Timeout | StaleReason::Unavailable)
-            | Validated::UpdateFailed(Ensured::Failed { .. })
-    )
+    matches!(outcome, Validated::Stale(StaleReason::Unavailable) | Validated::UpdateFailed(Ensured::Failed { .. }))
 }
 
 /// Fetches a key for a peer that could not.

@@ -13,7 +13,7 @@ use tracing::debug;
 use crate::{
     key::Key,
     provider::{
-        Body,
+        Body, OriginProbe,
         tier::{LowerTier, OriginCall},
     },
     runtime::Shared,
@@ -31,7 +31,10 @@ pub(super) async fn preview(shared: &Shared, key: &Key, parts: &Parts, deadline:
     let LowerTier { chain, max_age } = LowerTier::of(parts).cloned().unwrap_or_default();
     let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age).for_request(parts);
     let asked = AssertUnwindSafe(call.run(provider.head_from_origin(key, parts))).catch_unwind();
-    match tokio::time::timeout_at(deadline.min(Instant::now() + TIMEOUT), asked).await {
+    // Only a fetch has a clock that outlives the client.
+    let is_probe = parts.extensions.get::<OriginProbe>().is_some();
+    let limit = if is_probe { shared.routing.origins.brief_wait(key) } else { TIMEOUT };
+    match tokio::time::timeout_at(deadline.min(Instant::now() + limit), asked).await {
         Ok(Ok((Ok(response), upstream))) => response.map(|mut response| {
             upstream.mark(response.headers_mut());
             response

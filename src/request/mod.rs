@@ -10,7 +10,7 @@
 //!   route <-----------------------------------------------------------+
 //!     |------- no holder: fetch_on_miss ------------------------------|
 //!     |           head_from_origin, early_response -------------------|----------> response
-//!     |------- a maximum age: revalidate -> validator -> origin       |
+//!     |------- a maximum age: revalidate -> validator -> origin_check |
 //!     v                                                               |
 //!   attempt: local, or (relay ->) from_peer -> local                  |
 //!     |------- failed or slow: the next of the holders ---------------|
@@ -48,7 +48,9 @@ mod holders;
 pub(crate) mod local;
 mod loop_check;
 mod message;
+mod origin_check;
 mod origin_gate;
+pub(crate) mod origin_verdict;
 mod partial;
 mod pass_through;
 mod policy;
@@ -63,6 +65,7 @@ mod route;
 mod scoped_update;
 mod served_body;
 pub(crate) mod service;
+mod stale_warning;
 mod stall_probe;
 #[cfg(test)]
 mod tests;
@@ -71,10 +74,10 @@ pub(crate) mod zone_reads;
 
 pub(crate) use self::{
     early_response::progress_at_peer,
-    entry::route,
+    entry::{complete_for_peer, route},
     export_batch::export_batch,
     from_peer::serve_peer,
     message::{Undelivered, deliver, deliver_to},
     relay::pass_on,
-    validator::validate_here,
+    validator::{ask_origin_here, validate_here},
 };

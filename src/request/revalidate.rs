@@ -13,7 +13,7 @@
 //! **Responses name their version**, so the entry node can detect an outdated one and try another holder. For a missing
 //! part, such as a commit, it tries the other holders, and then one of them asks the origin.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use tracing::debug;
 
@@ -21,17 +21,15 @@ use super::{failover, stall_probe::until_lost};
 use crate::{
     core::{router::Validated, updater::Ensured},
     key::{Key, NodeName},
-    net::{CallError, wire::calls},
-    provider::Scope,
-    runtime::Shared,
+    net::CallError,
+    runtime::{Shared, validations::ValidationTerms},
 };
 
 /// Returns the reply of the first holder that can validate `key`. `candidates` may include holders whose claims have not arrived.
 pub(super) async fn revalidate(
     shared: &Arc<Shared>,
     key: &Key,
-    scope: &Scope,
-    max_age: Duration,
+    terms: &ValidationTerms,
     candidates: &[NodeName],
 ) -> Option<(NodeName, Validated)> {
     let holders = shared.lookup.holders_by_preference(key);
@@ -39,10 +37,10 @@ pub(super) async fn revalidate(
     let mut unfinished = None;
     for node in holders.into_iter().chain(unclaimed) {
         let reply = if node == shared.context.name {
-            failover::validate(shared, key, scope, max_age).await.map_err(CallError::Refused)
+            failover::validate(shared, key, terms).await.map_err(CallError::Refused)
         } else {
-            let call = Box::pin(call(shared, key, scope, &node, max_age));
-            shared.routing.validations.calls.join_next(&(key.clone(), scope.clone(), node.clone(), max_age), call).await
+            let call = Box::pin(call(shared, key, terms, &node));
+            shared.routing.validations.calls.join_next(&(key.clone(), terms.clone(), node.clone()), call).await
         };
         match reply {
             // The holder has found a change, but stopped before it had fetched it.
@@ -59,20 +57,11 @@ pub(super) async fn revalidate(
 async fn call(
     shared: &Arc<Shared>,
     key: &Key,
-    scope: &Scope,
+    terms: &ValidationTerms,
     node: &NodeName,
-    max_age: Duration,
 ) -> Result<Validated, CallError> {
-    let request = calls::Validate { key: key.clone(), max_age_ms: max_age.as_millis().try_into().unwrap_or(u64::MAX) };
-    let reply = async {
-        let peer = shared.peers.peer(node).await?;
-        let limit = shared.context.config.request_patience;
-        if scope.is_all() {
-            peer.call(request, limit).await
-        } else {
-            peer.call(calls::ValidateScope { call: request, scope: scope.clone(), may_fail_over: true }, limit).await
-        }
-    };
+    let limit = shared.context.config.request_patience;
+    let reply = async { shared.peers.peer(node).await?.call(terms.to_call(key, true), limit).await };
     tokio::select! {
         biased;
         reply = reply => reply,

@@ -1,66 +1,59 @@
 //! Validates this node's copy of a key against its origin, and updates it if the origin has changed.
 //!
-//! Invariants: for each key and scope, one check runs and at most one is queued. A request joins only a check that starts after it
-//! arrived. An unchanged key causes no write, no claim and no copy. The timeout ends a client's wait for the check. The
-//! check itself continues, and updates the key.
+//! Invariants: a request joins only a check that starts after it arrived. An unchanged key causes no write, no claim and no copy.
+//! The validation timeout may end a client's wait, but says nothing about the origin. The check continues, and updates the key.
 
 use std::{
     future::pending,
-    panic::AssertUnwindSafe,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use futures::{FutureExt, future::BoxFuture};
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, error, warn};
+use futures::future::BoxFuture;
+use tokio::time::timeout;
 
-use super::{age, scoped_update};
+use super::{
+    age,
+    origin_check::{CheckPurpose, OriginCheck, until_overdue},
+    scoped_update,
+};
 use crate::{
     core::{
         registry::HolderState,
-        router::{Passage, StaleReason, Validated, needs_validation},
+        router::{StaleReason, Validated, Wait, needs_validation},
         updater::OriginAccess,
     },
     key::Key,
-    net::wire::{Ensured, Rejection},
+    net::wire::{Ensured, Rejection, calls::AskOrigin},
     provider::{
         DataVersion, Provider, Scope, UpdateError, UpdateReason, Validation,
         expiry::{CacheMeta, Lifetime},
-        handover::Slot,
-        tier::OriginCall,
     },
     runtime::{
         Shared,
-        validations::{Checked, Comparison, KeyPart, Ticket},
+        validations::{Checked, Comparison, KeyPart, Ticket, ValidationTerms},
     },
 };
 
-/// Pause between two probes of an origin that times out.
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Asks other nodes once this node's check is overdue, and returns their result if they do better.
+type Hedge<'a> = BoxFuture<'a, Option<Validated>>;
 
-/// Makes sure that the local copy of `key` was current at most `max_age` ago. Cancel safe.
+/// Makes sure that the local copy of `key` is as current as `terms` demand. Cancel safe.
 ///
 /// # Errors
 /// This node has no usable copy, or has stopped before it could confirm its copy.
-pub(crate) fn validate_here(
-    shared: &Arc<Shared>,
-    key: &Key,
-    scope: &Scope,
-    max_age: Duration,
-) -> BoxFuture<'static, Result<Validated, Rejection>> {
-    let shared = shared.clone();
-    let key = key.clone();
-    let scope = scope.clone();
+pub(crate) fn validate_here<'a>(
+    shared: &'a Arc<Shared>,
+    key: &'a Key,
+    terms: &'a ValidationTerms,
+    hedge: Option<Hedge<'a>>,
+) -> BoxFuture<'a, Result<Validated, Rejection>> {
     Box::pin(async move {
-        let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
+        let validator = Validator::new(shared, key.clone(), terms.scope.clone())?;
         let outcome = if shared.context.is_offline {
             Validated::Stale(StaleReason::Unavailable)
         } else {
-            let scope = if provider.scoped(&key).is_some() { scope } else { Scope::all() };
-            let origin = provider.origin_of(&key) + if scope.is_all() { "" } else { " (scoped)" };
-            Validator { origin, shared: shared.clone(), provider, key, scope }.validate(max_age).await?
+            validator.validate(terms.max_age, terms.wait, hedge).await?
         };
         match outcome {
             // A stop cancels checks, which says nothing about the origin. The next holder has to ask it.
@@ -70,39 +63,68 @@ pub(crate) fn validate_here(
     })
 }
 
+/// Returns why the origin does not answer this node's check, if it does not. Cancel safe.
+///
+/// # Errors
+/// As for [`validate_here`].
+pub(crate) async fn ask_origin_here(shared: &Arc<Shared>, call: AskOrigin) -> Result<Option<StaleReason>, Rejection> {
+    if shared.context.is_offline {
+        return Ok(Some(StaleReason::Unavailable));
+    }
+    let validator = Validator::new(shared, call.key, call.scope)?;
+    validator.require_copy().await?;
+    let check = validator.check(Duration::ZERO, CheckPurpose::Probe);
+    let subject = validator.subject();
+    let checked = tokio::select! {
+        biased;
+        checked = check.join() => checked,
+        () = until_overdue(shared, &subject), if call.wait == Wait::Brief => Err(StaleReason::Timeout),
+    };
+    if !shared.context.is_running() {
+        return Err(Rejection::Stopping);
+    }
+    Ok(checked.and_then(|found| found.age).err())
+}
+
 #[derive(Clone)]
 struct Validator {
     shared: Arc<Shared>,
     provider: Arc<dyn Provider>,
     key: Key,
     scope: Scope,
-    /// The name of the circuit. Scoped checks have their own, because they can succeed while full ones time out.
-    origin: String,
-}
-
-/// A request to the origin, and the update that uses its response.
-struct Check {
-    result: BoxFuture<'static, Checked>,
-    responded: CancellationToken,
 }
 
 impl Validator {
-    async fn validate(&self, max_age: Duration) -> Result<Validated, Rejection> {
+    fn new(shared: &Arc<Shared>, key: Key, scope: Scope) -> Result<Self, Rejection> {
+        let provider = shared.context.provider.clone().ok_or(Rejection::NotHeld)?;
+        let scope = if provider.scoped(&key).is_some() { scope } else { Scope::all() };
+        Ok(Self { shared: shared.clone(), provider, key, scope })
+    }
+
+    async fn validate(&self, max_age: Duration, wait: Wait, hedge: Option<Hedge<'_>>) -> Result<Validated, Rejection> {
         let state = &self.shared.routing.validations;
         let key = &self.key;
         let arrival = state.ticket(self.now());
         self.require_copy().await?;
-        if !max_age.is_zero() {
-            let version = self.version().await?;
-            let copy = age::of_version(&self.shared, key, version, CacheMeta::default());
-            if needs_validation(Lifetime::Fixed(max_age), None, &copy).is_none() {
-                return Ok(fresh(version, copy.own()));
-            }
-            if let Some(age) = state.age_of_scope(&self.subject(), version, self.now()).filter(|age| *age < max_age) {
-                return Ok(fresh(version, age));
-            }
+        if let Some(fresh) = self.recent(max_age).await? {
+            return Ok(fresh);
         }
-        let outcome = match self.join_check(max_age).await {
+        let checked = tokio::select! {
+            biased;
+            checked = self.join_check(max_age) => checked,
+            elsewhere = self.give_up(wait, hedge) => {
+                if let Some(validated) = elsewhere {
+                    return Ok(validated);
+                }
+                // An earlier check may have ended during the wait.
+                if let Some(fresh) = self.recent(max_age).await? {
+                    return Ok(fresh);
+                }
+                state.count(Err(StaleReason::Timeout));
+                Err(StaleReason::Timeout)
+            }
+        };
+        let outcome = match checked {
             Ok(Comparison { validation: Validation::Unchanged(version), age, .. }) => {
                 return Ok(age.map_or_else(Validated::Stale, |age| fresh(version, age)));
             }
@@ -135,6 +157,37 @@ impl Validator {
         };
         // The cause may be that the copy was removed in between.
         self.require_copy().await.map(|()| outcome)
+    }
+
+    /// Returns the result of a fetch or validation within `max_age`, if there was one.
+    async fn recent(&self, max_age: Duration) -> Result<Option<Validated>, Rejection> {
+        if max_age.is_zero() {
+            return Ok(None);
+        }
+        let version = self.version().await?;
+        let copy = age::of_version(&self.shared, &self.key, version, CacheMeta::default());
+        if needs_validation(Lifetime::Fixed(max_age), None, &copy).is_none() {
+            return Ok(Some(fresh(version, copy.own())));
+        }
+        let age = self.shared.routing.validations.age_of_scope(&self.subject(), version, self.now());
+        Ok(age.filter(|age| *age < max_age).map(|age| fresh(version, age)))
+    }
+
+    /// Completes when the request should stop waiting for this node's check, with another node's result if there is one.
+    async fn give_up(&self, wait: Wait, hedge: Option<Hedge<'_>>) -> Option<Validated> {
+        let subject = self.subject();
+        until_overdue(&self.shared, &subject).await;
+        if let Some(hedge) = hedge
+            && let Some(validated) = hedge.await
+        {
+            return Some(validated);
+        }
+        match wait {
+            // The origin may have begun to send a new version by now.
+            Wait::Brief => until_overdue(&self.shared, &subject).await,
+            Wait::Verdict => pending().await,
+        }
+        None
     }
 
     async fn require_copy(&self) -> Result<(), Rejection> {
@@ -188,177 +241,27 @@ impl Validator {
 
     /// Joins the next check, and another one if that let an upstream tier respond with a copy that is too old for this request.
     async fn join_check(&self, max_age: Duration) -> Checked {
+        let this = self.clone();
+        let update = Arc::new(move |target| this.clone().update_late(target));
+        let check = self.check(max_age, CheckPurpose::Validation(update));
         loop {
-            let found = self.shared.routing.validations.checks.join_next(&self.subject(), self.check(max_age)).await?;
+            let found = check.join().await?;
             if found.max_age <= max_age || !found.age.is_ok_and(|age| age > max_age) {
                 return Ok(found);
             }
         }
     }
 
-    /// Asks the origin, unless its circuit is open.
-    async fn check(&self, max_age: Duration) -> Checked {
-        let state = &self.shared.routing.validations;
-        let Self { key, origin, .. } = self;
-        let passage = state.breaker().admit(self.now(), origin, key);
-        if passage != Passage::Allowed {
-            if passage == Passage::BlockedStartProbe {
-                self.start_probe(key.clone(), None);
-            }
-            return Err(StaleReason::Timeout);
-        }
-        self.pace().await.inspect_err(|reason| state.count(Err(*reason)))?;
-        let mut check = self.begin(max_age);
-        match timeout(self.wait_max(), &mut check.result).await {
-            Ok(checked) => return checked,
-            Err(_) if check.responded.is_cancelled() => return check.result.await,
-            Err(_) => self.note_timeout(),
-        }
-        warn!(%key, origin, "validation timed out; copies count as stale until the origin responds");
-        let probes = state.breaker().timed_out(self.now(), origin, key);
-        let overdue = self.detach(check);
-        for probed in probes {
-            self.start_probe(probed.clone(), Some(overdue.clone()).filter(|_| probed == *key));
-        }
-        Err(StaleReason::Timeout)
+    fn check(&self, max_age: Duration, purpose: CheckPurpose) -> OriginCheck {
+        let Self { shared, provider, key, scope } = self.clone();
+        OriginCheck { shared, provider, key, scope, max_age, purpose }
     }
 
-    fn wait_max(&self) -> Duration {
-        self.shared.context.config.validation_wait()
-    }
-
-    fn note_timeout(&self) {
-        let error = UpdateError::Unavailable(format!("validation timed out after {:?}", self.wait_max()));
-        self.shared.routing.origins.record(&self.key, Some(&error));
-        let name = self.provider.parent_of(&self.key).unwrap_or_else(|| self.key.clone());
-        self.shared.routing.validations.breaker().note_silence(self.now(), &self.origin, name);
-        self.shared.routing.validations.count(Err(StaleReason::Timeout));
-    }
-
-    fn begin(&self, max_age: Duration) -> Check {
-        let this = self.clone();
-        let responded = CancellationToken::new();
-        let on_response = responded.clone();
-        let result = Box::pin(async move {
-            let Self { shared, key, .. } = &this;
-            let slot = Slot::default();
-            let call = this.call(max_age).with_responded(on_response.clone()).with_handover(Some(slot.clone()));
-            let asked = Box::pin(this.ask_origin(call, max_age));
-            let asked = timeout(shared.context.config.request_patience, asked);
-            let (checked, download) = if this.scope.is_all() {
-                shared.routing.validations.handovers.validate(key, &slot, asked).await
-            } else {
-                (asked.await, None)
-            };
-            let mut checked = checked.map_err(|_| StaleReason::Timeout)?;
-            on_response.cancel();
-            // The download is as old as this check, so later requests must not join its update. They wait for the next check.
-            if download.is_some()
-                && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
-                && let Ok(Ensured::Ready(_)) = shared.ports.updater.refresh_changed(key.clone()).await
-            {
-                *target = this.version().await.ok();
-            }
-            checked
-        });
-        Check { result, responded }
-    }
-
-    /// Finishes `check` and its update without a client. The token is cancelled when the origin responds.
-    fn detach(&self, check: Check) -> CancellationToken {
-        let this = self.clone();
-        let arrival = self.shared.routing.validations.ticket(self.now());
-        self.shared.context.spawn(async move {
-            if let Ok(Comparison { validation: Validation::Changed(target), .. }) = check.result.await {
-                let _ = this.apply_change(arrival, target).await;
-            }
-        });
-        check.responded
-    }
-
-    /// Probes `key` until its origin responds. One long check serves a slow origin, and short ones notice the end of a hang.
-    fn start_probe(&self, key: Key, overdue: Option<CancellationToken>) {
-        let probe = Self { key, ..self.clone() };
-        self.shared.context.spawn(async move {
-            let state = &probe.shared.routing.validations;
-            let Self { shared, key, origin, .. } = &probe;
-            let is_needed = || state.breaker().needs_probe(probe.now(), origin, key);
-            let mut long = overdue.map(|responded| (responded, probe.now()));
-            while is_needed() && probe.require_copy().await.is_ok() && probe.pace().await.is_ok() {
-                long = long.filter(|(_, since)| probe.now() < *since + shared.context.config.request_patience);
-                let is_running = long.is_some();
-                let (responded, _) =
-                    long.get_or_insert_with(|| (probe.detach(probe.begin(Duration::ZERO)), probe.now()));
-                let short = async {
-                    if is_running {
-                        probe.ask_origin(probe.call(Duration::ZERO), Duration::ZERO).await
-                    } else {
-                        pending().await
-                    }
-                };
-                if timeout(probe.wait_max(), responded.run_until_cancelled(short)).await.is_ok() {
-                    break;
-                }
-                probe.note_timeout();
-                if timeout(PROBE_INTERVAL, responded.cancelled()).await.is_ok() {
-                    break;
-                }
-            }
-            state.breaker().probe_ended(origin, key);
-        });
-    }
-
-    /// Waits until the origin's rate limits allow a check.
-    async fn pace(&self) -> Result<(), StaleReason> {
-        let Self { shared, key, .. } = self;
-        let origins = &shared.routing.origins;
-        if origins.rate_limit(key).is_some() {
-            return Err(StaleReason::RateLimited);
-        }
-        let delay = origins.reserve(key, self.wait_max()).ok_or(StaleReason::RateLimited)?;
-        if !delay.is_zero() {
-            sleep(delay).await;
-        }
-        Ok(())
-    }
-
-    fn call(&self, max_age: Duration) -> OriginCall {
-        self.shared.routing.tiers.origin_call(&self.key, Some(max_age))
-    }
-
-    async fn ask_origin(&self, call: OriginCall, max_age: Duration) -> Checked {
-        let Self { shared, provider, key, origin, scope } = self;
-        let state = &shared.routing.validations;
-        let origins = &shared.routing.origins;
-        let started = self.now();
-
-        let check = match provider.scoped(key).filter(|_| !scope.is_all()) {
-            Some(scoped) => scoped.validate_scope(key, scope),
-            None => provider.validate(key),
-        };
-        let (result, upstream) = call.run(AssertUnwindSafe(check).catch_unwind()).await;
-        let result = result.unwrap_or_else(|_| {
-            error!(%key, "the provider panicked during a validation");
-            Err(UpdateError::Failed("the provider panicked".into()))
-        });
-        state.breaker().responded(origin, key);
-        origins.record(key, result.as_ref().err());
-        if matches!(result, Err(UpdateError::NotFound)) {
-            origins.record_deleted(key);
-            shared.ports.refresher.deleted(key.clone());
-        }
-        let validation = result.map_err(|error| {
-            debug!(%key, %error, "validation failed");
-            state.count(Err(StaleReason::from(&error)));
-            StaleReason::from(&error)
-        })?;
-        let age = upstream.stale.map_or(Ok(upstream.age), |label| Err(StaleReason::from_label(label.as_bytes())));
-        if let (Validation::Unchanged(version), Ok(age)) = (validation, age) {
-            state.confirm_scope(self.subject(), (version, started, age));
-        }
-        let checked = Ok(Comparison { validation, max_age, age });
-        state.count(checked);
-        checked
+    fn update_late(self, target: Option<DataVersion>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let arrival = self.shared.routing.validations.ticket(self.now());
+            let _ = self.apply_change(arrival, target).await;
+        })
     }
 
     /// Fetches the change that a check has found. Returns the resulting version, if the update reports it.
@@ -439,7 +342,8 @@ mod tests {
         let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
         let shared = node.shared().clone();
         let key = Key::new("k").unwrap();
-        let validate = || validate_here(&shared, &key, &Scope::all(), Duration::ZERO);
+        let terms = ValidationTerms { scope: Scope::all(), max_age: Duration::ZERO, wait: Wait::Brief };
+        let validate = || validate_here(&shared, &key, &terms, None);
         assert!(matches!(validate().await, Ok(Validated::Stale(_))));
         node.shutdown().await;
         assert!(matches!(validate().await, Err(Rejection::Stopping)));

@@ -17,6 +17,7 @@ use crate::{
 /// Concurrent prefetches. Each takes one of the 1,024 streams to the block's leader.
 const PREFETCHES_MAX: usize = 256;
 const BUFFERS_MAX: usize = 16;
+const COMPLETE_FILES_MAX: usize = 1_024;
 const CHECKSUM_LISTS_MAX: usize = 256;
 /// The backlog of changes at which updates wait.
 const CHANGES_MAX: usize = 1_024;
@@ -24,8 +25,10 @@ const CHANGES_MAX: usize = 1_024;
 /// An update that affects the blocks of a file.
 #[derive(Debug)]
 pub(crate) enum FileChange {
-    /// A pinned file was fetched or copied, so it needs its blocks.
-    PinnedFileUpdated(Key),
+    /// A file is pinned or awaits a refill, and may lack blocks.
+    NeedsBlocks(Key),
+    /// A file that was stored whole has a new version in blocks.
+    Split(Key),
     /// The origin has replaced this version, so its blocks are garbage.
     Replaced(BlockMap),
     /// These blocks are corrupt. `forgotten` is dropped when no node serves them any more.
@@ -40,6 +43,7 @@ pub(crate) struct BlockWork {
     /// Limits the blocks that are being read into memory, to be compared with their checksums.
     pub(crate) buffers: Semaphore,
     checksums: Mutex<TtlMap<Key, Bytes>>,
+    complete: Mutex<TtlMap<Key, BlockMap>>,
     prefetches: Mutex<BTreeSet<Key>>,
     sender: mpsc::Sender<FileChange>,
     receiver: tokio::sync::Mutex<mpsc::Receiver<FileChange>>,
@@ -52,6 +56,7 @@ impl Default for BlockWork {
             verifications: SingleFlight::default(),
             buffers: Semaphore::new(BUFFERS_MAX),
             checksums: TtlMap::new(CHECKSUM_LISTS_MAX).into(),
+            complete: TtlMap::new(COMPLETE_FILES_MAX).into(),
             prefetches: Mutex::default(),
             sender,
             receiver: receiver.into(),
@@ -76,6 +81,16 @@ impl BlockWork {
 
     pub(crate) async fn report(&self, change: FileChange) {
         self.sender.send(change).await.expect("the receiver lives as long as the sender");
+    }
+
+    /// Reports a change that will be noticed again if the backlog is full.
+    pub(crate) fn try_report(&self, change: FileChange) {
+        let _ = self.sender.try_send(change);
+    }
+
+    /// Returns the files that had all their blocks a moment ago.
+    pub(crate) fn complete(&self) -> MutexGuard<'_, TtlMap<Key, BlockMap>> {
+        self.complete.lock().expect("no panic under this lock")
     }
 
     /// Waits for the next change. Cancel safe.

@@ -18,7 +18,7 @@ use self::services::ServiceState;
 pub(crate) use self::services::{ACTOR_CALLS_MAX, RunningCache};
 use crate::{
     config::{Changeable, NodeConfig},
-    core::membership::SharedSettings,
+    core::{membership::SharedSettings, router::Wait},
     key::{Key, NodeName},
     limits::Limits,
     provider::{Handlers, Mount, Provider, UpdateError},
@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) services: ServiceState,
     /// Whether the node must never contact an origin.
     pub(crate) is_offline: bool,
+    /// How long requests wait whose clients cannot tell a stale response: git listings, and reads of partly held files.
+    pub(crate) long_wait: Wait,
     /// Cancelled when the node ends.
     pub(crate) stop: CancellationToken,
     /// The tasks that end with the node.
@@ -74,6 +76,7 @@ impl Context {
             handlers,
             services,
             is_offline: false,
+            long_wait: Wait::Verdict,
             stop,
             tasks,
             has_ended,

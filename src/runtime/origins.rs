@@ -17,10 +17,11 @@ use super::context::Context;
 use crate::{
     core::{
         membership::OriginProblemKind,
+        router::{CircuitBreaker, RECOVERY_WAIT, StaleReason, Subject},
         updater::{Elsewhere, FailingKeys, NodeFault, OriginBackoff, OriginHealth, OriginLimits, Query},
     },
     key::Key,
-    provider::{AtLeast, UpdateError},
+    provider::{AtLeast, Scope, UpdateError},
     util::ttl_map::TtlMap,
 };
 
@@ -29,19 +30,26 @@ const FAULTS_MAX: usize = 65_536;
 const FAULT_TTL: Duration = Duration::from_secs(60);
 const DELETED_MAX: usize = 10_000;
 const DELETED_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
+const FAILED_CHECKS_MAX: usize = 65_536;
+const FAILED_CHECK_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 const SEARCHES_MAX: usize = 1_024;
 /// How long a finished search is remembered for the requests that waited for it.
 const SEARCH_TTL: Duration = Duration::from_secs(60);
 
 /// The shared state about origins. No method blocks for long or calls the provider under a lock.
 pub(crate) struct Origins {
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     backoff: Mutex<OriginBackoff>,
     limits: Mutex<OriginLimits>,
     failing: Mutex<FailingKeys>,
     /// The held keys that their origin lacks.
     deleted: Mutex<TtlMap<Key, ()>>,
     health: Mutex<OriginHealth>,
+    breaker: Mutex<CircuitBreaker>,
+    /// Why the last validation of a repository failed.
+    failed_checks: Mutex<TtlMap<Key, StaleReason>>,
+    /// When the origin first denied a repository since its last success.
+    denied_since: Mutex<TtlMap<Key, Duration>>,
     faults: Mutex<TtlMap<Key, Option<NodeFault>>>,
     searches: Mutex<TtlMap<Key, Duration>>,
 }
@@ -54,6 +62,9 @@ impl Origins {
             failing: Mutex::default(),
             deleted: Mutex::new(TtlMap::new(DELETED_MAX)),
             health: Mutex::default(),
+            breaker: Mutex::default(),
+            failed_checks: Mutex::new(TtlMap::new(FAILED_CHECKS_MAX)),
+            denied_since: Mutex::new(TtlMap::new(FAILED_CHECKS_MAX)),
             faults: Mutex::new(TtlMap::new(FAULTS_MAX)),
             searches: Mutex::new(TtlMap::new(SEARCHES_MAX)),
             context,
@@ -95,7 +106,17 @@ impl Origins {
                 }
             }
             Some(UpdateError::NoRoom(_) | UpdateError::Failed(_) | UpdateError::Forbidden(_)) => {}
-            _ => self.health().record_response(&origin),
+            _ => {
+                self.record_response(&origin, key);
+                self.breaker().end_isolation(&(key.clone(), Scope::all()));
+            }
+        }
+        match error {
+            None | Some(UpdateError::NotFound) => self.record_check(key, None),
+            Some(UpdateError::Denied(_)) if scoped.is_some() && self.denied_for(key).is_none() => {
+                lock(&self.denied_since).insert(key.clone(), now, now, FAILED_CHECK_TTL);
+            }
+            Some(_) => {}
         }
         if let Some(error) = error {
             lock(&self.faults).insert(key.clone(), NodeFault::of(error), now, FAULT_TTL);
@@ -122,6 +143,54 @@ impl Origins {
         }
     }
 
+    /// Ends the outage of `origin`.
+    pub(super) fn record_response(&self, origin: &str, key: &Key) {
+        self.health().record_response(origin);
+        self.breaker().record_response(self.context.uptime(), origin, key);
+    }
+
+    /// See [`CircuitBreaker::has_failed`].
+    pub(crate) fn has_failed(&self, subject: &Subject) -> bool {
+        let origin = self.name_of(&subject.0);
+        self.breaker().has_failed(self.context.uptime(), &origin, subject)
+    }
+
+    /// Returns whether a fetch of `key` is not worth waiting for: it has failed here, and is not left to a node that reaches the origin.
+    pub(crate) fn has_fetch_failed(&self, key: &Key) -> bool {
+        self.has_failed(&(key.clone(), Scope::all())) && !self.is_cut_off(key)
+    }
+
+    /// Returns how long a request for an uncached `key` waits before it takes another way.
+    pub(crate) fn brief_wait(&self, key: &Key) -> Duration {
+        if self.has_fetch_failed(key) { RECOVERY_WAIT } else { self.context.config.validation_wait() }
+    }
+
+    /// See [`CircuitBreaker::admit_probe`].
+    pub(crate) fn admit_probe(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        self.breaker().admit_probe(self.context.uptime(), &origin)
+    }
+
+    /// Records how a validation has ended, on whichever holder. `None` is an answer of the origin.
+    pub(crate) fn record_check(&self, key: &Key, failure: Option<StaleReason>) {
+        if let Some(reason) = failure {
+            lock(&self.failed_checks).insert(key.clone(), reason, self.context.uptime(), FAILED_CHECK_TTL);
+        } else {
+            lock(&self.failed_checks).remove(key);
+            lock(&self.denied_since).remove(key);
+        }
+    }
+
+    pub(crate) fn failed_check(&self, key: &Key) -> Option<StaleReason> {
+        lock(&self.failed_checks).get(key, self.context.uptime()).copied()
+    }
+
+    /// Returns for how long the origin has denied `key`, while no holder is known to have succeeded.
+    pub(crate) fn denied_for(&self, key: &Key) -> Option<Duration> {
+        let now = self.context.uptime();
+        lock(&self.denied_since).get(key, now).map(|since| now.saturating_sub(*since))
+    }
+
     /// Records that the origin lacks a held key.
     pub(crate) fn record_deleted(&self, key: &Key) {
         self.deleted().insert(key.clone(), (), self.context.uptime(), DELETED_TTL);
@@ -129,6 +198,7 @@ impl Origins {
 
     /// Stops reporting a key that was removed, or copied from a peer.
     pub(crate) fn clear_problems(&self, key: &Key) {
+        self.record_check(key, None);
         self.failing().remove(key);
         self.deleted().remove(key);
     }
@@ -207,6 +277,10 @@ impl Origins {
 
     pub(crate) fn backoff(&self) -> MutexGuard<'_, OriginBackoff> {
         lock(&self.backoff)
+    }
+
+    pub(crate) fn breaker(&self) -> MutexGuard<'_, CircuitBreaker> {
+        lock(&self.breaker)
     }
 
     pub(crate) fn health(&self) -> MutexGuard<'_, OriginHealth> {

@@ -11,6 +11,7 @@ use super::{
     coalescer::RequestCoalescer,
     context::Context,
     counts::Counts,
+    fallbacks::Fallbacks,
     missed_updates::MissedUpdates,
     origins::{Origins, tiers::Tiers},
     running_updates::RunningUpdates,
@@ -57,6 +58,7 @@ pub(crate) struct Routing {
     /// What happened to requests and fetches, in numbers.
     pub(crate) counts: Counts,
     pub(crate) validations: Validations,
+    pub(crate) fallbacks: Fallbacks,
     pub(crate) tiers: Tiers,
     pub(crate) missed_updates: MissedUpdates,
     derived: Mutex<TtlMap<Key, Bytes>>,
@@ -84,6 +86,7 @@ impl Routing {
             coalescer: RequestCoalescer::default(),
             counts: Counts::default(),
             validations: Validations::default(),
+            fallbacks: Fallbacks::default(),
             derived: TtlMap::new(memory::scaled(DERIVED_BYTES_MAX)).into(),
             missed_updates: MissedUpdates::new(context.clone()),
             tiers: Tiers::new(NodeId(context.world.seed())),

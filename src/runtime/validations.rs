@@ -9,10 +9,15 @@ use std::{
     time::Duration,
 };
 
+use tokio_util::sync::CancellationToken;
+
 use crate::{
-    core::router::{CircuitBreaker, StaleReason, Validated},
+    core::router::{StaleReason, Subject, Validated, Wait},
     key::{Key, NodeName},
-    net::{CallError, wire::Ensured},
+    net::{
+        CallError,
+        wire::{Ensured, calls},
+    },
     provider::{DataVersion, Scope, UpdateError, Validation, handover::Handovers},
     util::{
         sharded::{SHARDS, Sharded},
@@ -26,6 +31,23 @@ const CALLS_MAX: usize = 64;
 /// How many validations are remembered, and for how long. Forgetting one costs another validation.
 const RECENT_MAX: usize = 65_536;
 const RECENT_TTL: Duration = Duration::from_secs(24 * 3_600);
+
+/// What a request demands of a validation.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ValidationTerms {
+    pub(crate) scope: Scope,
+    pub(crate) max_age: Duration,
+    pub(crate) wait: Wait,
+}
+
+impl ValidationTerms {
+    pub(crate) fn to_call(&self, key: &Key, may_fail_over: bool) -> calls::ValidateWaiting {
+        let max_age_ms = self.max_age.as_millis().try_into().unwrap_or(u64::MAX);
+        let call = calls::Validate { key: key.clone(), max_age_ms };
+        let call = calls::ValidateScope { call, scope: self.scope.clone(), may_fail_over };
+        calls::ValidateWaiting { call, wait: self.wait }
+    }
+}
 
 /// The result of one request to the origin.
 pub(crate) type Checked = Result<Comparison, StaleReason>;
@@ -60,8 +82,8 @@ pub(crate) struct Ticket {
 
 #[derive(Debug)]
 pub(crate) struct Validations {
-    /// Calls to other holders, by key, holder and maximum age.
-    pub(crate) calls: SingleFlight<(Key, Scope, NodeName, Duration), Result<Validated, CallError>>,
+    /// Calls to other holders, by key and holder.
+    pub(crate) calls: SingleFlight<(Key, ValidationTerms, NodeName), Result<Validated, CallError>>,
     /// Requests to origins.
     pub(crate) checks: SingleFlight<(Key, Scope), Checked>,
     /// The updates that checks have caused, and when each was requested.
@@ -70,7 +92,8 @@ pub(crate) struct Validations {
     /// As `recent`, for parts of keys.
     recent_scopes: Mutex<TtlMap<(Key, Scope), Confirmation>>,
     pub(crate) handovers: Handovers,
-    breaker: Mutex<CircuitBreaker>,
+    /// When each running check began, and the token that its response cancels.
+    running: Mutex<BTreeMap<Subject, (Duration, CancellationToken)>>,
     recent: Sharded<TtlMap<Key, Confirmation>>,
     tickets: AtomicU64,
     counts: Mutex<BTreeMap<&'static str, u64>>,
@@ -89,7 +112,7 @@ impl Default for Validations {
             scoped_updates: SingleFlight::default(),
             recent_scopes: Mutex::new(TtlMap::new(RECENT_MAX)),
             handovers: Handovers::default(),
-            breaker: Mutex::default(),
+            running: Mutex::default(),
             recent: Sharded::new(|| TtlMap::new(RECENT_MAX / SHARDS)),
             tickets: AtomicU64::new(0),
             counts: Mutex::new(results.map(|result| (label(result), 0)).collect()),
@@ -102,8 +125,20 @@ impl Validations {
         Ticket { number: self.tickets.fetch_add(1, Ordering::SeqCst), at }
     }
 
-    pub(crate) fn breaker(&self) -> MutexGuard<'_, CircuitBreaker> {
-        locked(&self.breaker)
+    pub(crate) fn begin_check(&self, subject: Subject, now: Duration, responded: CancellationToken) {
+        locked(&self.running).insert(subject, (now, responded));
+    }
+
+    pub(crate) fn end_check(&self, subject: &Subject) {
+        locked(&self.running).remove(subject);
+    }
+
+    /// Returns how long the running check has waited for its response, or zero if none waits.
+    pub(crate) fn unanswered_for(&self, subject: &Subject, now: Duration) -> Duration {
+        match locked(&self.running).get(subject) {
+            Some((began, responded)) if !responded.is_cancelled() => now.saturating_sub(*began),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Records that `version` was the origin's at most `age` before the uptime `at`.

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     config::NodeConfig,
     core::membership::{SavedRoster, Services},
+    core::router::Wait,
     key::NodeName,
     net::{
         Net, PeerService,
@@ -42,6 +43,7 @@ pub(crate) struct Plan {
     pub(crate) handlers: Handlers,
     pub(crate) services: Services,
     pub(crate) is_offline: bool,
+    pub(crate) long_wait: Wait,
     pub(crate) world: Arc<dyn World>,
     /// URL of its HTTP gateway, for people.
     pub(crate) http: Option<String>,
@@ -98,6 +100,7 @@ impl Plan {
         let mut context = Context::new(self.name, self.config, world, self.provider, self.handlers);
         context.services.announced = self.services;
         context.is_offline = self.is_offline;
+        context.long_wait = self.long_wait;
         let shared = Shared::new(context, net, seeds);
         let coordination = self.coordination;
         shared.lifecycle.saved_roster.start(saved);

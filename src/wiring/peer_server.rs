@@ -11,7 +11,7 @@ use http::{Request, Response};
 
 use super::split_files::adapt_to_peer;
 use crate::{
-    core::{catalog::HlcTimestamp, updater::OriginAccess},
+    core::{catalog::HlcTimestamp, router::Wait, updater::OriginAccess},
     key::{Key, NodeName},
     net::{
         Peer, PeerService,
@@ -33,6 +33,7 @@ use crate::{
     },
     provider::{self, Body, Scope, UpdateReason},
     request::{
+        ask_origin_here,
         correct_claim::correct_claim,
         derived, export_batch, failover,
         fetch_missing::renew_here,
@@ -40,7 +41,7 @@ use crate::{
         local::serve_part,
         pass_on, serve_peer, service, validate_here, zone_reads,
     },
-    runtime::{Shared, denials::check_denied, ports::updater::Interest},
+    runtime::{Shared, denials::check_denied, ports::updater::Interest, validations::ValidationTerms},
     util::body::guarded,
 };
 
@@ -100,9 +101,13 @@ impl PeerService for PeerServer {
             Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
                 calls::Renew::respond(renew_here(shared, &key, &at_least, millis(timeout_ms)).await)
             }
-            Call::Validate(call) => validate(shared, whole(call, true)).await,
-            Call::ValidateInstead(call) => validate(shared, whole(call.0, false)).await,
-            Call::ValidateScope(call) => validate(shared, call).await,
+            Call::Validate(call) => validate(shared, whole(call, true), Wait::Brief).await,
+            Call::ValidateInstead(call) => validate(shared, whole(call.0, false), Wait::Brief).await,
+            Call::ValidateScope(call) => validate(shared, call, Wait::Brief).await,
+            Call::ValidateWaiting(calls::ValidateWaiting { call, wait }) => validate(shared, call, wait).await,
+            Call::AskOrigin(call) => calls::AskOrigin::respond(ask_origin_here(shared, call).await),
+            Call::HasFailed(call) => Reply::HasFailed(shared.routing.origins.has_fetch_failed(&call.key)),
+            Call::FailedCheck(call) => Reply::CheckFailure(shared.routing.origins.failed_check(&call.key)),
             Call::FetchInstead(call) => calls::FetchInstead::respond(failover::fetch_instead(shared, call).await),
             Call::LoopCheck(call) => Reply::IsLoop(!shared.routing.tiers.admit(&call.key, &call.chain)),
             Call::Reaches(calls::Reaches { node }) => Reply::Reaches(shared.peers.is_connected(&node)),
@@ -212,12 +217,13 @@ impl PeerService for PeerServer {
 async fn validate(
     shared: &Arc<Shared>,
     calls::ValidateScope { call, scope, may_fail_over }: calls::ValidateScope,
+    wait: Wait,
 ) -> Reply {
-    let max_age = Duration::from_millis(call.max_age_ms);
+    let terms = ValidationTerms { scope, max_age: Duration::from_millis(call.max_age_ms), wait };
     calls::Validate::respond(if may_fail_over {
-        failover::validate(shared, &call.key, &scope, max_age).await
+        failover::validate(shared, &call.key, &terms).await
     } else {
-        validate_here(shared, &call.key, &scope, max_age).await
+        validate_here(shared, &call.key, &terms, None).await
     })
 }
 

@@ -9,8 +9,9 @@ use crate::{
     core::membership::Capability,
     key::{Key, NodeName},
     net::wire::{Purpose, Rejection},
-    provider::Body,
-    request::blocks::{assemble, needs_assembly},
+    provider::{Body, header_names::SPLIT, refusal},
+    request::{blocks::needs_assembly, complete_for_peer},
+    route_error::RouteError,
     runtime::Shared,
 };
 
@@ -34,11 +35,15 @@ pub(super) async fn adapt_to_peer<F: Future<Output = Result<Response<Body>, Reje
     }
     let (parts, body) = request.into_parts();
     let response = serve(Request::from_parts(parts.clone(), body)).await?;
-    if !needs_assembly(&response) {
+    if !needs_assembly(&response) && !response.headers().contains_key(SPLIT) {
         return Ok(response);
     }
-    Box::pin(assemble(shared, key, parts, response)).await.map_err(|error| {
-        debug!(%key, %peer, %error, "cannot assemble a file for a peer");
-        Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }
-    })
+    match Box::pin(complete_for_peer(shared, key, &parts, response)).await {
+        Ok(response) => Ok(response),
+        Err(error @ RouteError::NotFound { .. }) => Ok(refusal(error.status(), error.to_string())),
+        Err(error) => {
+            debug!(%key, %peer, %error, "cannot assemble a file for a peer");
+            Err(Rejection::Busy { retry_after_ms: RETRY_AFTER_MS })
+        }
+    }
 }

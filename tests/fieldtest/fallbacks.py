@@ -33,7 +33,8 @@ CASES = {
 
 def fallbacks(lab: Lab, report: Report) -> None:
     workflows = {name: Workflow(lab, name) for name in CASES}
-    workflows["npm"].origin.directives = f" min-age={2 * LONGEST_TTL_SECONDS}s"
+    workflows["npm"].origin.directives = f" min-age={2 * LONGEST_TTL_SECONDS}s fallback=held"
+    workflows["pixi-shards"].origin.directives = " fallback=held"
     cluster = Cluster(lab, [workflow.origin for workflow in workflows.values()], size=3)
     side_by_side(lambda workflow: run(report, cluster, workflow), workflows.values())
 

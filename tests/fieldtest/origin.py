@@ -16,6 +16,8 @@ from typing import Literal
 from .lab import MIB, Lab, until_listening
 
 Outage = Literal["503", "hang", "429"]
+# Longer than the validation timeout, and shorter than the timeouts of clients.
+SLOW_SECONDS = 4
 
 
 @dataclass(frozen=True)
@@ -73,7 +75,13 @@ class Origin:
                 if (-f {self.folder}/hang) {{ rewrite ^ /.hang last; }}
                 location = /.429 {{ add_header Retry-After 30 always; return 429; }}
                 location = /.hang {{ proxy_pass http://127.0.0.1:{self._hang_port}; proxy_read_timeout 1h; }}
-                location / {{ {rules} }}
+                location = /.delay {{
+                  if (!-f {self.folder}/slow) {{ return 204; }}
+                  proxy_pass http://127.0.0.1:{self._hang_port}; proxy_pass_request_body off;
+                  proxy_read_timeout {SLOW_SECONDS}s; error_page 504 = /.delayed;
+                }}
+                location = /.delayed {{ return 204; }}
+                location / {{ auth_request /.delay; {rules} }}
               }}
             }}"""
 
@@ -112,7 +120,8 @@ class Origin:
             self._link.send_signal(signal.SIGCONT)
 
     @contextlib.contextmanager
-    def outage(self, kind: Outage) -> Iterator[None]:
+    def outage(self, kind: Outage | Literal["slow"]) -> Iterator[None]:
+        """Makes all requests fail, or with `slow` only wait."""
         # Requests hang in the backlog of this socket, which nothing accepts from.
         with socket.create_server(("127.0.0.1", self._hang_port), backlog=4096):
             (self.folder / kind).touch()

@@ -5,12 +5,12 @@ import itertools
 import os
 import time
 from collections.abc import Iterable, Iterator
-from typing import get_args
+from typing import Literal, get_args
 
 from .client import Site
 from .cluster import Cluster
 from .lab import KIB, Failure, Lab, eventually, side_by_side
-from .origin import Outage
+from .origin import SLOW_SECONDS, Outage
 from .report import Report, Row
 from .workflow import RECIPES, Outcome, Workflow
 
@@ -20,8 +20,8 @@ LONGEST_TTL_SECONDS = 62
 OUTAGE_DELAY_SECONDS_MAX = 45
 # Before a removal counts, a node probes the other held names of its origin, to rule out an outage.
 OTHER_NAMES_MAX = 5
-# The other kinds cannot lead a client that asks for the newest version to an older one.
-KINDS_WITH_FALLBACK = {"apt", "hf", "npm", "oci", "pypi"}
+# By default, the other kinds do not lead a client that asks for the newest version to an older one.
+KINDS_WITH_FALLBACK = {"apt", "hf", "oci"}
 CORES = len(os.sched_getaffinity(0))
 
 
@@ -52,12 +52,15 @@ class Trial:
 
         side_by_side(change, list(self.workflows), CORES)
 
-    def refresh_indexes(self) -> None:
-        """Makes the cluster read all indexes again, without a download of what is new in them."""
+    def refresh_indexes(self, version: str | None = None) -> None:
+        """Makes the cluster read all indexes again, without a download of what is new in them.
+
+        `version` is published first where a client would still install its predecessor in an outage.
+        """
 
         def refresh(workflow: Workflow) -> None:
-            if workflow.recipe.kind in KINDS_WITH_FALLBACK:
-                workflow.change_origin("publish 1.2.0")
+            if version and workflow.recipe.kind in KINDS_WITH_FALLBACK:
+                workflow.change_origin(f"publish {version}")
             with self.report.row(workflow.name, "refreshed"):
                 pattern = "team/demo" if workflow.recipe.kind == "git" else f"{workflow.name}/*"
                 self.cluster.nodes[0].ask("update", pattern, "--wait")
@@ -92,8 +95,27 @@ class Trial:
         # In an outage, clients spend more of their time waiting.
         side_by_side(check, self.workflows, CORES * (3 if is_outage else 1))
 
+    def compare_slow(self, version: str) -> None:
+        """Installs from slow origins. The cluster has read their indexes with `version`, but holds only its predecessor."""
+        self.change_origins(version)
+        self.refresh_indexes()
+        with outlasting_ttls():
+            self.cluster.until_converged()
+        node = next(self.entries)
+
+        def check(workflow: Workflow) -> None:
+            direct = self.direct[workflow]
+            found = workflow.install(lambda at: self.cluster.site(at, node))
+            with self.report.row(workflow.name, f"slow by {SLOW_SECONDS} s") as row:
+                row.seconds = found.seconds
+                row.traffic = found.traffic
+                check_answer(found, direct)
+
+        with self.outage("slow"):
+            side_by_side(check, self.workflows, CORES * 3)
+
     @contextlib.contextmanager
-    def outage(self, kind: Outage) -> Iterator[None]:
+    def outage(self, kind: Outage | Literal["slow"]) -> Iterator[None]:
         with contextlib.ExitStack() as outages:
             for origin in self.origins:
                 outages.enter_context(origin.outage(kind))
@@ -146,6 +168,7 @@ def workflows(lab: Lab, report: Report) -> None:
     with outlasting_ttls():
         trial.change_origins("1.1.0")
     trial.compare("published")
+    trial.compare_slow("1.2.0")
     trial.cluster.until_converged()
     for kind in get_args(Outage):
         with trial.outage(kind):
@@ -153,7 +176,7 @@ def workflows(lab: Lab, report: Report) -> None:
             trial.compare(kind, is_outage=True)
     # The last rate limit ends.
     time.sleep(LONGEST_TTL_SECONDS)
-    trial.refresh_indexes()
+    trial.refresh_indexes("1.3.0")
     with outlasting_ttls():
         trial.cluster.until_converged()
     # A restart also resets what the nodes have learned about the outage.

@@ -2,12 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
+
 use super::Parts;
 use crate::{
     core::{membership::Capability, registry::HolderState, router::StaleReason},
     key::Key,
-    provider::{AskedAt, Provider, UpdateContext, UpdateError, tier::OriginCall},
-    runtime::blocks::FileChange,
+    provider::{AskedAt, Provider, UpdateContext, UpdateError, silence::SilenceClock, tier::OriginCall},
+    runtime::{blocks::FileChange, origin_watch::watch_fetch},
 };
 
 /// Returns a future that calls [`Provider::update`].
@@ -21,10 +23,14 @@ pub(super) fn update(
     let routing = parts.routing.clone();
     async move {
         let is_refresh = context.peers().is_empty() && lookup.own_claim(&key).is_some_and(HolderState::is_there);
+        // git may take minutes to prepare a pack, so only the silence of a mirror's origin is a failure.
+        let is_watched = context.peers().is_empty() && provider.mount_of(&key).is_some();
+        let clock = SilenceClock::default();
         let update = |context| {
             let call = routing.tiers.origin_call(&key, is_refresh.then_some(Duration::ZERO));
-            let call = call.with_handover(routing.validations.handovers.take(&key));
-            call_provider(call, &*provider, &key, context, is_refresh)
+            let call = call.with_handover(routing.validations.handovers.take(&key)).with_clock(clock.clone());
+            let fetch = call_provider(call, &*provider, &key, context, is_refresh).boxed();
+            if is_watched { watch_fetch(&routing, &key, &clock, fetch).boxed() } else { fetch }
         };
         let Some(source) = provider.block_source(&key) else { return update(context).await };
         // Only the node that asks the origin reports a replacement.
@@ -32,12 +38,15 @@ pub(super) fn update(
         let may_split = lookup.view.load().all_support(Capability::BLOCKS);
         update(context.with_splitting(may_split)).await?;
         let is_pinned = lookup.policy.pinned(&key).is_some();
-        let new = if is_pinned || old.is_some() { source.block_map(&key).await } else { None };
+        let new = if is_pinned || is_refresh { source.block_map(&key).await } else { None };
+        if is_refresh && old.is_none() && new.is_some() {
+            routing.blocks.report(FileChange::Split(key.clone())).await;
+        }
         if let Some(old) = old.filter(|old| Some(old) != new.as_ref()) {
             routing.blocks.report(FileChange::Replaced(old)).await;
         }
         if is_pinned && new.is_some() {
-            routing.blocks.report(FileChange::PinnedFileUpdated(key)).await;
+            routing.blocks.report(FileChange::NeedsBlocks(key)).await;
         }
         Ok(())
     }

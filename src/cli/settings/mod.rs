@@ -213,7 +213,9 @@ impl Settings {
         node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
         let lanes = !node.contains_key("updaters");
         node.entry("updaters").or_insert(BACKGROUND_UPDATERS.into());
+        let has_validation_timeout = node.contains_key("validation_timeout");
         let mut settings = Self { node: NodeConfig { dual_stack, lanes, ..node.try_into()? }, own: own.try_into()? };
+        settings.own.has_validation_timeout = has_validation_timeout;
         settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();
@@ -235,6 +237,9 @@ impl Settings {
         let mut table = toml::Table::try_from(&self.node)?;
         if self.node.lanes {
             table.remove("updaters");
+        }
+        if !self.own.has_validation_timeout {
+            table.remove("validation_timeout");
         }
         table.extend(toml::Table::try_from(self.own.without_secrets())?);
         let options = options();

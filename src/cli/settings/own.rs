@@ -93,6 +93,10 @@ pub(crate) struct OwnOptions {
     #[arg(long, env = "DATAD_OFFLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) offline: Option<bool>,
+    /// Whether the operator has set the validation timeout.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) has_validation_timeout: bool,
     /// Maximum concurrent data requests, 1 to 1000000; further requests get 503 [default: 4096]
     #[arg(long, env = "DATAD_REQUESTS_MAX", value_name = "N")]
     pub(crate) requests_max: Option<usize>,

@@ -1,4 +1,5 @@
 //! Findings about what keeps nodes from joining or serving: readiness, DNS, UDP, keys, names and certificates.
+//! Recent fallbacks of mirrors are reported in the same way.
 
 use std::net::SocketAddr;
 
@@ -32,6 +33,7 @@ pub(crate) enum Topic {
     CertificateExpired,
     CertificateRefused,
     ForeignKey,
+    Fallback,
     /// One of a later release.
     #[serde(other)]
     Other,
@@ -61,6 +63,11 @@ impl Topic {
             Self::DuplicateName => (Severity::Warning, "duplicate_name", "give each node its own --name"),
             Self::CertificateExpires | Self::CertificateRefused => (Severity::Warning, "certificate", RENEW),
             Self::CertificateExpired => (Severity::Error, "certificate", RENEW),
+            Self::Fallback => (
+                Severity::Note,
+                "fallback",
+                "clients may have got older versions than the origin has; the log has each key",
+            ),
             Self::Other => (Severity::Warning, "other", "ask that node, which runs a later release"),
         }
     }

@@ -1,125 +1,130 @@
-//! A circuit breaker for each origin, so that a hanging origin does not add its timeout to every request.
+//! Decides whether an origin is slow or down, and so whether a request waits for it. Pure.
 //!
-//! A timeout opens the circuit. Requests then skip validation, while background probes repeat it for a few keys. Any response
-//! closes the circuit, except for keys that are still being probed. The key that last succeeded is probed too, so one slow key
-//! does not make a healthy origin's other keys stale. Quick failures open nothing: they cost no waiting.
+//! | observation | conclusion |
+//! | --- | --- |
+//! | a request is silent for less than [`SILENCE_MAX`] | none: the origin may be slow |
+//! | it stays silent, or ends with a slow error | its key has failed |
+//! | two keys have failed, and nothing has responded since they fell silent | the origin is down |
+//! | any response, however late | the origin is up |
 //!
-//! Names without a copy cannot be probed. Once two names in a row have timed out, the origin *hangs*, and requests that have a
-//! fallback wait only briefly.
+//! Requests do not wait for a key that has failed, or for an origin that is down. A quick error fails its request but is not
+//! recorded here, because the next request can ask again without a wait.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
-use crate::key::Key;
+use crate::{key::Key, provider::Scope, util::ttl_map::TtlMap};
 
-/// Keys of one origin that are probed concurrently.
-const PROBES_MAX: usize = 8;
-/// A probe ends when no request has needed its result for this long.
-const PROBE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Beyond this many origins, those without probes are forgotten.
+/// A request has failed after this long without a byte.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// How long a request waits after a known failure, in case the origin is back.
+pub(crate) const RECOVERY_WAIT: Duration = Duration::from_millis(250);
+/// The failed keys at which their origin is down.
+const DOWN_KEYS: usize = 2;
+/// How long a failure counts unless a probe confirms it. It spans the start and the failure of the first periodic probe.
+const FAILURE_TTL: Duration = Duration::from_secs(45);
+/// The minimum time between two probes that requests cause at one origin.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const ORIGINS_MAX: usize = 1_024;
+const ISOLATED_MAX: usize = 4_096;
+const ORIGIN_TTL: Duration = Duration::from_secs(24 * 3_600);
 
-/// The circuits, by origin. Times are uptimes.
-#[derive(Debug, Default)]
-pub(crate) struct CircuitBreaker(BTreeMap<String, Circuit>);
+/// What a request to an origin asks about. A listing of one git branch can succeed while that of all references fails.
+pub(crate) type Subject = (Key, Scope);
+
+/// The circuits of one node. Times are uptimes.
+#[derive(Debug)]
+pub(crate) struct CircuitBreaker {
+    origins: TtlMap<String, Circuit>,
+    /// The failures that a response for another key does not end.
+    isolated: TtlMap<Subject, ()>,
+}
 
 #[derive(Debug, Default)]
 struct Circuit {
-    /// Implies that there is a probe.
-    is_open: bool,
-    /// When a request last needed each probe.
-    probes: BTreeMap<Key, Duration>,
-    last_good: Option<Key>,
-    /// The first name that has timed out since the last response.
-    first_silent: Option<Key>,
-    hangs_until: Duration,
+    last_response: Option<(Duration, Key)>,
+    /// At most [`DOWN_KEYS`] keys that have failed since then.
+    failed: BTreeSet<Key>,
+    open_until: Duration,
+    next_probe: Duration,
 }
 
-/// Whether a request may wait for the origin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Passage {
-    Allowed,
-    Blocked,
-    /// It may not, and the caller must start a probe of its key.
-    BlockedStartProbe,
+impl Default for CircuitBreaker {
+    fn default() -> Self {
+        Self { origins: TtlMap::new(ORIGINS_MAX), isolated: TtlMap::new(ISOLATED_MAX) }
+    }
 }
 
 impl CircuitBreaker {
-    pub(crate) fn admit(&mut self, now: Duration, origin: &str, key: &Key) -> Passage {
-        let Some(circuit) = self.0.get_mut(origin) else { return Passage::Allowed };
-        if let Some(needed) = circuit.probes.get_mut(key) {
-            *needed = now;
-            Passage::Blocked
-        } else if !circuit.is_open {
-            Passage::Allowed
-        } else if circuit.add_probe(now, key) {
-            Passage::BlockedStartProbe
-        } else {
-            for needed in circuit.probes.values_mut() {
-                *needed = now;
-            }
-            Passage::Blocked
+    /// Returns whether `subject` has failed, or its origin is down.
+    pub(crate) fn has_failed(&self, now: Duration, origin: &str, subject: &Subject) -> bool {
+        if self.isolated.get(subject, now).is_some() {
+            return true;
+        }
+        let Some(circuit) = self.origins.get(&origin.to_owned(), now) else { return false };
+        now < circuit.open_until && (circuit.failed.len() == DOWN_KEYS || circuit.failed.contains(&subject.0))
+    }
+
+    /// Records the failure of a request that has been `silent` for this long.
+    pub(crate) fn record_failure(&mut self, now: Duration, origin: &str, subject: &Subject, silent: Duration) {
+        if !self.record_silence(now, origin, &subject.0, silent) {
+            self.isolate(now, subject);
         }
     }
 
-    /// Opens the circuit, and returns the keys for which the caller must start probes.
-    pub(crate) fn timed_out(&mut self, now: Duration, origin: &str, key: &Key) -> Vec<Key> {
-        let circuit = self.circuit(origin);
-        circuit.is_open = true;
-        let keys = [Some(key.clone()), circuit.last_good.take()];
-        keys.into_iter().flatten().filter(|key| circuit.add_probe(now, key)).collect()
-    }
-
-    /// Closes the circuit, because a validation ended in time.
-    pub(crate) fn responded(&mut self, origin: &str, key: &Key) {
-        self.end_silence(origin);
-        let circuit = self.circuit(origin);
-        circuit.is_open = false;
-        circuit.last_good = Some(key.clone());
-    }
-
-    /// Records a timeout. All keys of a package have one `name`.
-    pub(crate) fn note_silence(&mut self, now: Duration, origin: &str, name: Key) {
-        let circuit = self.circuit(origin);
-        match &circuit.first_silent {
-            Some(first) if *first != name => circuit.hangs_until = now + PROBE_IDLE_TIMEOUT,
-            _ => circuit.first_silent = Some(name),
+    /// Counts a failure against the origin, unless that has responded during the silence. Returns whether it counts.
+    pub(crate) fn record_silence(&mut self, now: Duration, origin: &str, key: &Key, silent: Duration) -> bool {
+        let circuit = self.circuit(now, origin);
+        if circuit.last_response.as_ref().is_some_and(|(at, _)| *at + silent > now) {
+            return false;
         }
-    }
-
-    pub(crate) fn end_silence(&mut self, origin: &str) {
-        if let Some(circuit) = self.0.get_mut(origin) {
-            circuit.first_silent = None;
-            circuit.hangs_until = Duration::ZERO;
+        if circuit.open_until <= now {
+            circuit.failed.clear();
         }
-    }
-
-    pub(crate) fn hangs(&self, now: Duration, origin: &str) -> bool {
-        self.0.get(origin).is_some_and(|circuit| now < circuit.hangs_until)
-    }
-
-    pub(crate) fn needs_probe(&self, now: Duration, origin: &str, key: &Key) -> bool {
-        let needed = self.0.get(origin).and_then(|circuit| circuit.probes.get(key));
-        needed.is_some_and(|needed| now < *needed + PROBE_IDLE_TIMEOUT)
-    }
-
-    pub(crate) fn probe_ended(&mut self, origin: &str, key: &Key) {
-        let circuit = self.circuit(origin);
-        circuit.probes.remove(key);
-        circuit.is_open &= !circuit.probes.is_empty();
-    }
-
-    fn circuit(&mut self, origin: &str) -> &mut Circuit {
-        if self.0.len() > ORIGINS_MAX {
-            self.0.retain(|_, circuit| !circuit.probes.is_empty());
+        if circuit.failed.len() < DOWN_KEYS {
+            circuit.failed.insert(key.clone());
         }
-        self.0.entry(origin.to_owned()).or_default()
+        circuit.open_until = now + FAILURE_TTL;
+        true
     }
-}
 
-impl Circuit {
-    /// Returns whether the probe is new.
-    fn add_probe(&mut self, now: Duration, key: &Key) -> bool {
-        self.probes.len() < PROBES_MAX && self.probes.insert(key.clone(), now).is_none()
+    /// Makes `subject` count as failed until it gets a response itself.
+    pub(crate) fn isolate(&mut self, now: Duration, subject: &Subject) {
+        self.isolated.insert(subject.clone(), (), now, FAILURE_TTL);
+    }
+
+    pub(crate) fn end_isolation(&mut self, subject: &Subject) {
+        self.isolated.remove(subject);
+    }
+
+    /// Ends the outage of `origin`.
+    pub(crate) fn record_response(&mut self, now: Duration, origin: &str, key: &Key) {
+        let circuit = self.circuit(now, origin);
+        circuit.last_response = Some((now, key.clone()));
+        circuit.failed.clear();
+    }
+
+    /// Returns the key that has last got a response. A probe of it tells one hanging key from a hanging origin.
+    pub(crate) fn last_good(&self, now: Duration, origin: &str) -> Option<Key> {
+        let (_, key) = self.origins.get(&origin.to_owned(), now)?.last_response.as_ref()?;
+        Some(key.clone())
+    }
+
+    /// Returns whether a probe may start now, and if so counts it.
+    pub(crate) fn admit_probe(&mut self, now: Duration, origin: &str) -> bool {
+        let circuit = self.circuit(now, origin);
+        if now < circuit.next_probe {
+            return false;
+        }
+        circuit.next_probe = now + PROBE_INTERVAL;
+        true
+    }
+
+    fn circuit(&mut self, now: Duration, origin: &str) -> &mut Circuit {
+        let origin = origin.to_owned();
+        if self.origins.get(&origin, now).is_none() {
+            self.origins.insert(origin.clone(), Circuit::default(), now, ORIGIN_TTL);
+        }
+        self.origins.get_mut(&origin, now).expect("it has just been inserted")
     }
 }
 
@@ -127,51 +132,56 @@ impl Circuit {
 mod tests {
     use super::*;
 
-    const NOW: Duration = Duration::ZERO;
+    const NOW: Duration = Duration::from_secs(100);
 
-    fn key(name: impl ToString) -> Key {
-        Key::new(name.to_string()).unwrap()
+    fn subject(name: &str) -> Subject {
+        (Key::new(name).unwrap(), Scope::all())
+    }
+
+    fn fail(breaker: &mut CircuitBreaker, now: Duration, name: &str) {
+        breaker.record_failure(now, "origin", &subject(name), SILENCE_MAX);
+    }
+
+    fn failed(breaker: &CircuitBreaker, now: Duration) -> String {
+        ["a", "b", "c"].into_iter().filter(|name| breaker.has_failed(now, "origin", &subject(name))).collect()
     }
 
     #[test]
-    fn an_origin_hangs_only_after_two_silent_names() {
+    fn an_origin_is_down_from_its_second_failed_key_until_any_response() {
         let mut breaker = CircuitBreaker::default();
-        for (name, hangs) in [("slow", false), ("slow", false), ("other", true)] {
-            breaker.note_silence(Duration::ZERO, "npm", Key::new(name).unwrap());
-            assert_eq!(breaker.hangs(Duration::ZERO, "npm"), hangs);
+        for (name, expected) in [("a", "a"), ("a", "a"), ("b", "abc")] {
+            fail(&mut breaker, NOW, name);
+            assert_eq!(failed(&breaker, NOW), expected);
         }
-        assert!(!breaker.hangs(PROBE_IDLE_TIMEOUT, "npm"));
-        breaker.responded("npm", &Key::new("any").unwrap());
-        assert!(!breaker.hangs(Duration::ZERO, "npm"));
+        assert!(!breaker.has_failed(NOW, "other", &subject("c")));
+        breaker.record_response(NOW, "origin", &subject("c").0);
+        assert_eq!(failed(&breaker, NOW), "");
     }
 
     #[test]
-    fn a_timeout_blocks_its_own_origin_and_starts_few_probes() {
+    fn keys_that_hang_while_their_origin_responds_fail_alone() {
         let mut breaker = CircuitBreaker::default();
-        assert_eq!(breaker.timed_out(NOW, "a", &key(0)), [key(0)]);
-        let passages: Vec<_> = (0..100).map(|number| breaker.admit(NOW, "a", &key(number))).collect();
-        assert!(!passages.contains(&Passage::Allowed));
-        assert_eq!(passages.iter().filter(|passage| **passage == Passage::BlockedStartProbe).count(), PROBES_MAX - 1);
-        assert_eq!(breaker.admit(NOW, "b", &key(0)), Passage::Allowed);
+        breaker.record_response(NOW - SILENCE_MAX / 2, "origin", &subject("c").0);
+        fail(&mut breaker, NOW, "a");
+        fail(&mut breaker, NOW, "b");
+        breaker.record_response(NOW, "origin", &subject("c").0);
+        assert_eq!(failed(&breaker, NOW), "ab");
+        assert!(!breaker.has_failed(NOW, "origin", &(subject("a").0, Scope::from_iter(["HEAD"]))));
+        breaker.end_isolation(&subject("a"));
+        assert_eq!(failed(&breaker, NOW), "b");
     }
 
     #[test]
-    fn one_slow_key_does_not_block_the_others() {
+    fn an_unconfirmed_failure_expires_and_does_not_add_to_a_later_one() {
         let mut breaker = CircuitBreaker::default();
-        breaker.responded("a", &key("good"));
-        assert_eq!(breaker.timed_out(NOW, "a", &key("slow")), [key("slow"), key("good")]);
-        breaker.responded("a", &key("good"));
-        breaker.probe_ended("a", &key("good"));
-        let passages = ["good", "other", "slow"].map(|name| breaker.admit(NOW, "a", &key(name)));
-        assert_eq!(passages, [Passage::Allowed, Passage::Allowed, Passage::Blocked]);
+        fail(&mut breaker, NOW, "a");
+        fail(&mut breaker, NOW + FAILURE_TTL, "b");
+        assert_eq!(failed(&breaker, NOW + FAILURE_TTL), "b");
     }
 
     #[test]
-    fn an_unused_circuit_closes_with_its_last_probe() {
+    fn probes_are_spaced() {
         let mut breaker = CircuitBreaker::default();
-        breaker.timed_out(NOW, "a", &key(0));
-        assert!(breaker.needs_probe(NOW, "a", &key(0)) && !breaker.needs_probe(PROBE_IDLE_TIMEOUT, "a", &key(0)));
-        breaker.probe_ended("a", &key(0));
-        assert_eq!(breaker.admit(PROBE_IDLE_TIMEOUT, "a", &key(1)), Passage::Allowed);
+        assert_eq!([NOW, NOW, NOW + PROBE_INTERVAL].map(|now| breaker.admit_probe(now, "origin")), [true, false, true]);
     }
 }

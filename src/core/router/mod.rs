@@ -5,7 +5,7 @@
 //! | `attempts` | the next step: try holders, fetch, wait or give up |
 //! | `choose`, `peer_stats`, `latencies` | the order of the holders, and when to hedge |
 //! | `verdict`, `versions` | whether a response is good enough |
-//! | `validation`, `circuit_breaker` | the outcome of a validation, and whether to wait for one |
+//! | `validation`, `circuit_breaker` | the outcome of a validation, and whether an origin is slow or down |
 //! | `budget`, `copy_rate` | the rate of retries, and of background copies |
 
 mod attempts;
@@ -24,11 +24,11 @@ pub use self::peer_stats::AvoidedPeer;
 pub(crate) use self::{
     attempts::{Attempts, Nature, Step},
     budget::RetryBudget,
-    circuit_breaker::{CircuitBreaker, Passage},
+    circuit_breaker::{CircuitBreaker, RECOVERY_WAIT, SILENCE_MAX, Subject},
     copy_rate::CopyRateLimiter,
     freshness::{CopyAge, JUST_FETCHED, needs_validation},
     peer_stats::{PeerHealth, PeerStats},
-    validation::{StaleReason, Validated},
+    validation::{StaleReason, Validated, Wait},
     verdict::{Requirement, Selection, Verdict},
     versions::SeenVersions,
 };

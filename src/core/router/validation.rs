@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     core::updater::Ensured,
     key::NodeName,
-    provider::{DataVersion, UpdateError},
+    provider::{DataVersion, REVOKED, UpdateError},
 };
 
 /// A holder's reply to a request to validate its copy.
@@ -21,9 +21,19 @@ pub(crate) enum Validated {
     FreshAt { node: NodeName, version: DataVersion },
 }
 
+/// How long a request waits for a silent origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Wait {
+    /// Up to the validation timeout.
+    Brief,
+    /// Until the origin has responded or failed.
+    Verdict,
+}
+
 /// Why a copy could not be validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum StaleReason {
+    /// The request has stopped waiting. The origin may only be slow.
     #[error("the origin timed out")]
     Timeout,
     #[error("the origin is unavailable")]
@@ -36,12 +46,15 @@ pub(crate) enum StaleReason {
     Deleted,
     #[error("no reachable holder supports validation")]
     Unchecked,
+    /// As `Denied`, for all holders and for longer than the provider serves a stale copy.
+    #[error("the origin keeps rejecting the credentials")]
+    Revoked,
 }
 
 impl StaleReason {
     /// Parses the label of an upstream tier. An unknown one counts as unavailable.
     pub(crate) fn from_label(label: &[u8]) -> Self {
-        let others = [Self::Timeout, Self::RateLimited, Self::Denied, Self::Deleted, Self::Unchecked];
+        let others = [Self::Timeout, Self::RateLimited, Self::Denied, Self::Deleted, Self::Unchecked, Self::Revoked];
         others.into_iter().find(|reason| reason.label().as_bytes() == label).unwrap_or(Self::Unavailable)
     }
 
@@ -54,6 +67,7 @@ impl StaleReason {
             Self::Denied => "denied",
             Self::Deleted => "deleted",
             Self::Unchecked => "unchecked",
+            Self::Revoked => REVOKED,
         }
     }
 }

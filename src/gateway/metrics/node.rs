@@ -182,6 +182,11 @@ const COUNTERS: &[Metric] = &[
         "Checks of a copy against its origin, by result: unchanged, changed, or the reason for a failure",
         |now| by("result", now.node.validations.iter().map(|(result, count)| (*result, *count as f64))),
     ),
+    (
+        "fallbacks",
+        "Responses of mirrors in place of the origin's current one, by kind: equal, variant, earlier or steered",
+        |now| by("kind", now.node.fallbacks.iter().map(|(kind, count)| (*kind, *count as f64))),
+    ),
     ("source_requests", "Authorized client requests, by source: git, files or a mirror", |now| {
         of_sources(now, |counts| counts.requests)
     }),

@@ -15,7 +15,8 @@ use super::{
     refusal::Rejection,
     reports::KeyReport,
     revision::{
-        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERSIONS,
+        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERDICTS,
+        REVISION_VERSIONS,
     },
 };
 use crate::{
@@ -25,7 +26,7 @@ use crate::{
         health::{Concern, Report},
         membership::GoneMembers,
         registry::{Delta, Position, Presumed, Presumption},
-        router::Validated,
+        router::{StaleReason, Validated, Wait},
         served::ServiceReport,
         updater::{Bottleneck, Demand},
         usage,
@@ -236,6 +237,33 @@ pub(crate) struct ValidateScope {
     pub(crate) call: Validate,
     pub(crate) scope: Scope,
     pub(crate) may_fail_over: bool,
+}
+
+/// As [`ValidateScope`], which always waits briefly.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ValidateWaiting {
+    pub(crate) call: ValidateScope,
+    pub(crate) wait: Wait,
+}
+
+/// Asks a holder why its origin does not answer a check, if it does not. A running check counts, and nothing is downloaded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AskOrigin {
+    pub(crate) key: Key,
+    pub(crate) scope: Scope,
+    pub(crate) wait: Wait,
+}
+
+/// Asks whether a node's circuit breaker counts a key as failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HasFailed {
+    pub(crate) key: Key,
+}
+
+/// Asks a holder why its last validation of a key failed, if it did.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailedCheck {
+    pub(crate) key: Key,
 }
 
 /// Asks whether a node has a connection to `node`, and so can relay to it.
@@ -477,6 +505,10 @@ pub(crate) enum Call {
     /// For a [sparse](Demand::is_sparse) read.
     EnsureSparse(EnsureFor),
     ExportBatch(ExportBatch),
+    ValidateWaiting(ValidateWaiting),
+    AskOrigin(AskOrigin),
+    HasFailed(HasFailed),
+    FailedCheck(FailedCheck),
 }
 
 impl Call {
@@ -485,6 +517,14 @@ impl Call {
         match self {
             Self::Renew(Renew { key, timeout_ms, .. }) if revision < REVISION_VERSIONS => {
                 Some(Self::Refresh(Refresh { key, from: Vec::new(), timeout_ms }))
+            }
+            Self::ValidateWaiting(ValidateWaiting { call, .. }) if revision < REVISION_VERDICTS => {
+                let older = match (call.scope.is_all(), call.may_fail_over) {
+                    (true, true) => Self::Validate(call.call),
+                    (true, false) => Self::ValidateInstead(ValidateInstead(call.call)),
+                    (false, _) => Self::ValidateScope(call),
+                };
+                older.for_revision(revision)
             }
             Self::EnsureSparse(call) if revision < REVISION_CONCERNS => Self::EnsureFor(call).for_revision(revision),
             Self::EnsureFor(EnsureFor { call, is_create, .. }) if revision < self.since() => {
@@ -511,6 +551,9 @@ impl Call {
             Self::Space(_) => REVISION_CAUSES,
             Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) | Self::EnsureSparse(_) => REVISION_CONCERNS,
             Self::ExportBatch(_) => REVISION_CONCERNS,
+            Self::ValidateWaiting(_) | Self::AskOrigin(_) | Self::HasFailed(_) | Self::FailedCheck(_) => {
+                REVISION_VERDICTS
+            }
             Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
             Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
             Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
@@ -561,6 +604,8 @@ pub(crate) enum Reply {
     Concerns(ConcernsReport),
     MissNoted(()),
     Exported(Vec<Option<SmallExport>>),
+    CheckFailure(Option<StaleReason>),
+    HasFailed(bool),
 }
 
 impl Reply {
@@ -569,6 +614,9 @@ impl Reply {
         match self {
             Self::Delta(delta) if revision < REVISION_VERSIONS => {
                 Self::Delta(delta.map(|delta| Box::new(delta.without_versions())))
+            }
+            Self::Validated(Validated::Stale(StaleReason::Revoked)) if revision < REVISION_VERDICTS => {
+                Self::Validated(Validated::Stale(StaleReason::Denied))
             }
             Self::Catalog(mut page) if revision < REVISION_CAUSES => {
                 page.records.retain(|record| record.intent.register() != Register::Deny);
@@ -641,6 +689,10 @@ requests! {
     Call::Recall(Recall) => Reply::Recalled(Option<Answer>),
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
+    Call::ValidateWaiting(ValidateWaiting) => Reply::Validated(Validated),
+    Call::AskOrigin(AskOrigin) => Reply::CheckFailure(Option<StaleReason>),
+    Call::HasFailed(HasFailed) => Reply::HasFailed(bool),
+    Call::FailedCheck(FailedCheck) => Reply::CheckFailure(Option<StaleReason>),
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
     Call::Missed(Missed) => Reply::MissNoted(()),
@@ -711,6 +763,16 @@ mod tests {
         let call = Call::from(Validate { key: key(), max_age_ms: 0 });
         assert_eq!(call.clone().for_revision(REVISION_VALIDATE - 1), None);
         assert_eq!(call.clone().for_revision(REVISION_VALIDATE), Some(call));
+    }
+
+    #[test]
+    fn a_peer_without_verdicts_gets_the_validations_that_it_knows() {
+        let plain = Validate { key: key(), max_age_ms: 0 };
+        let call = ValidateScope { call: plain.clone(), scope: Scope::all(), may_fail_over: true };
+        let call = Call::from(ValidateWaiting { call, wait: Wait::Verdict });
+        assert_eq!(call.for_revision(REVISION_VERDICTS - 1), Some(plain.into()));
+        let stale = |reason| Reply::Validated(Validated::Stale(reason));
+        assert_eq!(stale(StaleReason::Revoked).for_revision(REVISION_VERDICTS - 1), stale(StaleReason::Denied));
     }
 
     #[test]

@@ -315,3 +315,25 @@ fn the_wire_form_of_a_batch_of_copies_is_pinned() {
     let export = SmallExport { version: "1.2-0a0b0c0d".parse().unwrap(), body: "b".into() };
     pinned(&Reply::Exported(vec![None, Some(export)]), "220200010c312e322d30613062306330640162");
 }
+
+#[test]
+fn the_wire_form_of_verdicts_on_origins_is_pinned() {
+    use super::calls::{AskOrigin, FailedCheck, HasFailed, Validate, ValidateScope, ValidateWaiting};
+    use crate::{
+        core::router::{StaleReason, Wait},
+        provider::Scope,
+    };
+    let key = Key::new("k").unwrap();
+    let scope = Scope::from_iter(["a"]);
+    let call = ValidateScope {
+        call: Validate { key: key.clone(), max_age_ms: 7 },
+        scope: scope.clone(),
+        may_fail_over: false,
+    };
+    pinned(&StreamHeader::Call(ValidateWaiting { call, wait: Wait::Verdict }.into()), "012d016b070101610001");
+    pinned(&StreamHeader::Call(AskOrigin { key: key.clone(), scope, wait: Wait::Brief }.into()), "012e016b01016100");
+    pinned(&StreamHeader::Call(HasFailed { key: key.clone() }.into()), "012f016b");
+    pinned(&StreamHeader::Call(FailedCheck { key }.into()), "0130016b");
+    pinned(&Reply::CheckFailure(Some(StaleReason::Revoked)), "230106");
+    pinned(&Reply::HasFailed(true), "2401");
+}

@@ -4,7 +4,7 @@
 pub(crate) const ALPN: &[u8] = b"datad/1";
 
 /// The revision of the messages below that this build speaks.
-pub(crate) const REVISION: u16 = 10;
+pub(crate) const REVISION: u16 = 11;
 
 /// The oldest revision that a node accepts in a hello: that of release 0.1.0.
 pub(crate) const REVISION_OLDEST: u16 = 5;
@@ -31,6 +31,9 @@ pub(crate) const REVISION_CAUSES: u16 = 9;
 /// The first revision that knows `Stays`, `Concerns`, `Missed`, `EnsureSparse`, `ExportBatch`, `ResponseHead::Working` and
 /// `StreamHeader::Multiplex`.
 pub(crate) const REVISION_CONCERNS: u16 = 10;
+
+/// The first revision that knows `ValidateWaiting`, `AskOrigin`, `HasFailed`, `FailedCheck` and `StaleReason::Revoked`.
+pub(crate) const REVISION_VERDICTS: u16 = 11;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP
 /// datagram.

@@ -23,6 +23,7 @@ use crate::provider::{
     freshness::FRESH,
     handover::Slot,
     header_names::{AGE_MS, VALIDATION},
+    silence::SilenceClock,
 };
 
 tokio::task_local! {
@@ -39,6 +40,7 @@ pub(crate) struct OriginCall {
     query: Option<LongQuery>,
     handover: Option<Slot>,
     responded: Option<CancellationToken>,
+    clock: SilenceClock,
 }
 
 /// A request extension: the query for the origin, if it does not fit into the key.
@@ -69,6 +71,15 @@ impl OriginCall {
 
     pub(crate) fn with_responded(self, responded: CancellationToken) -> Self {
         Self { responded: Some(responded), ..self }
+    }
+
+    pub(crate) fn with_clock(self, clock: SilenceClock) -> Self {
+        Self { clock, ..self }
+    }
+
+    /// Returns the clock to which the HTTP client reports its waits.
+    pub(crate) fn clock() -> SilenceClock {
+        CURRENT.try_with(|call| call.borrow().clock.clone()).unwrap_or_default()
     }
 
     pub(crate) fn long_query() -> Option<String> {

@@ -7,6 +7,7 @@ use http::header;
 use tokio::time::Instant;
 
 use super::{
+    blocks::map_of,
     content::{Compared, Content, Metadata, Representation},
     manifest::Object,
     setup::Files,
@@ -50,7 +51,12 @@ fn revised(held: &Headers, mut sent: Headers) -> Option<Headers> {
 impl Files {
     /// Returns the new content of an object, or its old content with the new headers of a 304 (RFC 9111, section 3.2).
     pub(super) async fn read_changes(&self, key: &Key, held: &Object) -> Result<Option<Content>, UpdateError> {
-        let sent = match self.source.read_if_changed(key, &held.metadata()).await? {
+        let mut metadata = held.metadata();
+        // The origin knows the size of the file, not that of its stub.
+        if let Some(map) = map_of(key, held) {
+            metadata.size = Some(map.version().size);
+        }
+        let sent = match self.source.read_if_changed(key, &metadata).await? {
             Compared::Changed(content) => return Ok(Some(content)),
             Compared::Unchanged(sent) => sent,
         };

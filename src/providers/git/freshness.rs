@@ -13,12 +13,16 @@ use crate::{
     provider::{Freshness, StalePolicy},
 };
 
+/// Long enough for the rotation of a token.
+const DENIAL_GRACE: Duration = Duration::from_secs(15 * 60);
+
 /// The operator's settings for reference listings.
 #[derive(Debug, Default)]
 pub(super) struct FreshnessPolicy {
     /// By key prefix. Zero for keys that match none.
     pub(super) max_ages: BTreeMap<String, Duration>,
-    pub(super) stale: StalePolicy,
+    pub(super) stale: Option<StalePolicy>,
+    pub(super) denial_grace: Option<Duration>,
 }
 
 impl FreshnessPolicy {
@@ -27,7 +31,12 @@ impl FreshnessPolicy {
     }
 
     pub(super) fn of_references(&self, key: &Key) -> Freshness {
-        Freshness::MaxAge(self.max_age(key), self.stale)
+        Freshness::MaxAge(self.max_age(key), self.stale.unwrap_or_default())
+    }
+
+    pub(super) fn denial_grace(&self) -> Duration {
+        let default = if self.stale == Some(StalePolicy::Serve) { Duration::MAX } else { DENIAL_GRACE };
+        self.denial_grace.unwrap_or(default)
     }
 
     pub(super) fn max_age(&self, key: &Key) -> Duration {
@@ -59,10 +68,16 @@ mod tests {
     use crate::providers::testing::key;
 
     #[test]
+    fn only_an_explicit_policy_serves_a_denied_repository_without_end() {
+        let grace = |stale| FreshnessPolicy { stale, ..FreshnessPolicy::default() }.denial_grace();
+        assert_eq!([grace(None), grace(Some(StalePolicy::Serve))], [Duration::from_secs(900), Duration::MAX]);
+    }
+
+    #[test]
     fn only_listings_have_a_maximum_age_and_the_longest_prefix_sets_it() {
         let max_ages =
             [("a/", 9), ("a/b", 3)].map(|(prefix, age)| (prefix.to_owned(), Duration::from_secs(age))).into();
-        let policy = FreshnessPolicy { max_ages, stale: StalePolicy::Refuse };
+        let policy = FreshnessPolicy { max_ages, stale: Some(StalePolicy::Refuse), denial_grace: None };
         for (name, version, body, expected) in [
             ("x", 0, None, Some(0)),
             ("a/c", 1, None, Some(9)),
@@ -80,7 +95,7 @@ mod tests {
             let (request, ()) =
                 request.header("git-protocol", format!("version={version}")).body(()).unwrap().into_parts();
             let expected =
-                expected.map_or(Freshness::Any, |age| Freshness::MaxAge(Duration::from_secs(age), policy.stale));
+                expected.map_or(Freshness::Any, |age| Freshness::MaxAge(Duration::from_secs(age), StalePolicy::Refuse));
             assert_eq!(
                 policy.of(&key(name), &request, body.unwrap_or_default().as_bytes()),
                 expected,

@@ -26,15 +26,15 @@ use super::{
     push::{PushPolicy, Write},
     repository::{Repository, refusal},
     resource::{Caller, Resource},
-    serve::early,
+    serve::{early, stale},
     setup::Git,
 };
 use crate::{
     key::{Key, KeyError},
     provider::{
         Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PassThrough,
-        PendingResponse, Provider, ProviderError, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError,
-        Validation, tier::Relocate,
+        PendingResponse, Provider, ProviderError, REVOKED, Scoped, ScrubThrottle, ServeError, UpdateContext,
+        UpdateError, VALIDATION, Validation, tier::Relocate,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };
@@ -227,6 +227,9 @@ impl Provider for Git {
         let (head, body) = request.into_parts();
         if head.extensions.get::<PassThrough>().is_some() && Pointer::of(key).is_none() {
             return Box::pin(self.pass_through(key, head, body)).await;
+        }
+        if head.headers.get(VALIDATION).is_some_and(|state| state == REVOKED) {
+            return Ok(stale::refuse_revoked(key, &head));
         }
         match self.browser.route(&head) {
             Some(Ok(route)) => {

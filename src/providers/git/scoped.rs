@@ -1,5 +1,7 @@
 //! Checks and fetches only the references that a request reads.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
 
@@ -7,6 +9,7 @@ use super::{
     mirror::{maintenance::Cause, sync::Dating},
     path::{self, GitRequest},
     protocol::{coverage, ls_refs, packets::Command},
+    serve::stale,
     setup::Git,
 };
 use crate::{
@@ -65,6 +68,14 @@ impl Scoped for Git {
 
     fn hidden_cause(&self, key: &Key) -> Option<String> {
         self.origin.hidden_cause(key).map(str::to_owned)
+    }
+
+    fn denial_grace(&self) -> Duration {
+        self.freshness.denial_grace()
+    }
+
+    fn warn_stale(&self, response: Response<Body>, reason: &str) -> Response<Body> {
+        stale::with_warning(response, reason)
     }
 
     fn skipped(&self, key: &Key) -> Option<String> {

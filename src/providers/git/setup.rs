@@ -213,11 +213,19 @@ impl Git {
         self
     }
 
-    /// Sets what a client gets if a listing cannot be validated. By default it gets the mirror's references, and git does
-    /// not tell its user that they may be stale.
+    /// Sets what a client gets if a listing cannot be validated. By default it gets the mirror's references, except after the
+    /// [grace period](Self::with_denial_grace) for rejected credentials. An explicit [`StalePolicy::Serve`] has no such exception.
     #[must_use]
     pub fn with_stale_policy(mut self, stale: StalePolicy) -> Self {
-        self.freshness.stale = stale;
+        self.freshness.stale = Some(stale);
+        self
+    }
+
+    /// Sets how long listings are served as stale while the origin denies the credentials of all holders. After that they fail.
+    /// The default is 15 minutes.
+    #[must_use]
+    pub fn with_denial_grace(mut self, grace: Duration) -> Self {
+        self.freshness.denial_grace = Some(grace);
         self
     }
 

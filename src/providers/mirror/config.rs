@@ -90,6 +90,17 @@ impl FromStr for MirrorKind {
     }
 }
 
+/// The index that clients of npm, PyPI and conda's shards get while the origin fails.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IndexFallback {
+    /// The origin's last one. A client that chooses a version that is not held fails.
+    #[default]
+    Last,
+    /// One that leads to held versions, which clients may write into their lock files. An offline node always serves this.
+    Held,
+}
+
 /// The settings of a [`Mirror`](super::Mirror). Start from [`MirrorConfig::new`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -109,6 +120,8 @@ pub struct MirrorConfig {
     pub min_age: Duration,
     /// The packages and versions without a minimum age, such as `@team/*` or `demo@1.0.2`.
     pub min_age_exempt: Vec<String>,
+    /// For npm, PyPI and conda: the index in an outage. The default is the origin's last one.
+    pub fallback: IndexFallback,
 }
 
 impl MirrorConfig {
@@ -129,6 +142,7 @@ impl MirrorConfig {
             public_url: None,
             min_age: Duration::ZERO,
             min_age_exempt: Vec::new(),
+            fallback: IndexFallback::default(),
         }
     }
 

@@ -76,7 +76,7 @@ mod site;
 mod store;
 
 pub use self::{
-    config::{MirrorConfig, MirrorError, MirrorKind},
+    config::{IndexFallback, MirrorConfig, MirrorError, MirrorKind},
     provider::Mirror,
     rules::CacheRule,
     store::{expiring, open_store},

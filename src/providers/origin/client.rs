@@ -169,18 +169,21 @@ impl OriginHttp {
                 self.transport.send(request).await
             }
         };
+        let clock = OriginCall::clock();
+        clock.note_waiting();
         let mut response = match self.upstreams.load_full().filter(|nodes| is_origin && nodes.contains(url.as_str())) {
             Some(nodes) => Box::pin(nodes.run(url, |url| attempt(url, Reach::Any), is_server_failure)).await?,
             None if is_origin => attempt(url.clone(), self.reach.clone()).await?,
             None => attempt(url.clone(), if self.private_origins { Reach::Any } else { Reach::Public }).await?,
         };
+        clock.note_received();
         OriginCall::observe(response.headers_mut());
         if response.status() == StatusCode::FORBIDDEN
             && let Some(reason) = response.headers().get(DENIED)
         {
             return Err(UpdateError::Refused(from_tier(reason.to_str().unwrap_or_default())));
         }
-        Ok(response)
+        Ok(response.map(|content| clock.time_body(content)))
     }
 
     /// Maps a URL on any upstream node to the origin's host.

@@ -21,6 +21,10 @@ use crate::{
 /// How often a request starts over while the new version of its file reaches the holders.
 const RESTARTS_MAX: u32 = 5;
 
+/// A response extension: its first block was fetched with `If-Match` for this request, which is as good as a validation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Confirmed;
+
 /// Returns whether `response` has a block map in place of its body.
 pub(crate) fn needs_assembly(response: &Response<Body>) -> bool {
     response.headers().contains_key(BLOCK_MAP)
@@ -68,7 +72,13 @@ async fn with_body(
     }
     let body = match Digest::of_file(&head.headers, map.version().size) {
         Some(digest) => Box::pin(File { shared: shared.clone(), map, digest }.read(range, request)).await?,
-        None => Reader::start(shared.clone(), map, range, request, None).await?,
+        None => {
+            let opened = Reader::start(shared.clone(), map, range, request, None).await?;
+            if opened.is_confirmed {
+                head.extensions.insert(Confirmed);
+            }
+            opened.body
+        }
     };
     Ok(Response::from_parts(head, body))
 }

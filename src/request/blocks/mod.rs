@@ -18,6 +18,7 @@
 //! | `segment` | one part of the body, from the cluster or the origin |
 //! | `verify`, `checksums` | checking a file against its digest once, and each of its blocks from then on |
 //! | `admission` | whether a file is cached at all |
+//! | `completeness` | whether a file is only partly held, and so has no lifetime |
 //!
 //! **A block's key contains its file's ETag**, so blocks are immutable, any node can fetch one by name, and versions
 //! cannot mix. The entry node assembles the file, so each byte crosses the cluster once. A holder does it for observers
@@ -26,13 +27,15 @@
 mod admission;
 mod assemble;
 mod checksums;
+pub(crate) mod completeness;
 mod reader;
 mod segment;
 mod verify;
 
 pub(crate) use self::{
     admission::fits_in_cache,
-    assemble::{assemble, needs_assembly},
+    assemble::{Confirmed, assemble, needs_assembly},
     checksums::report_corrupt,
+    segment::is_cold,
     verify::verify,
 };

@@ -17,7 +17,7 @@ use tracing::{Instrument, info, warn};
 use super::{
     admission::{fits_in_cache, has_space},
     checksums::Checksums,
-    segment::{self, Preference},
+    segment::{self, Opened, Preference},
 };
 use crate::{
     provider::{self, AtLeast, BlockMap, Body, BodyError, CLIENT, Segment, header_names::SEC_PURPOSE},
@@ -59,7 +59,7 @@ pub(super) struct Reader {
     body: Body,
     body_end: u64,
     /// The request for the segment at `body_end`.
-    next: Option<AbortOnDropHandle<Result<Body, RouteError>>>,
+    next: Option<AbortOnDropHandle<Result<Opened, RouteError>>>,
 }
 
 impl Reader {
@@ -73,7 +73,7 @@ impl Reader {
         range: Range<u64>,
         request: &Parts,
         checksums: Option<Checksums>,
-    ) -> Result<Body, RouteError> {
+    ) -> Result<Opened, RouteError> {
         let header = |name| request.headers.get(&name).map(|value| (name, value.clone()));
         let client = [CLIENT, SEC_PURPOSE].into_iter().filter_map(header).collect();
         let fits_in_cache = fits_in_cache(&shared, &map);
@@ -99,14 +99,14 @@ impl Reader {
                 && reader.checksums.is_none()
                 && !reader.shared.routing.blocks.is_prefetching(&first.block)
         });
-        reader.open(if skips_leader { Preference::Origin } else { reader.preference() }).await?;
+        let is_confirmed = reader.open(if skips_leader { Preference::Origin } else { reader.preference() }).await?;
         let frames = stream::try_unfold(reader, |mut reader| async move {
             let chunk = reader.next_chunk().await.inspect_err(|error| {
                 warn!(key = %reader.map.version().file, offset = reader.rest.start, %error, "aborting a download");
             })?;
             Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), reader)))
         });
-        Ok(provider::body(StreamBody::new(frames)))
+        Ok(Opened { body: provider::body(StreamBody::new(frames)), is_confirmed })
     }
 
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, BodyError> {
@@ -119,7 +119,7 @@ impl Reader {
                 }
             } else {
                 match Box::pin(self.open(self.preference())).await {
-                    Ok(()) => continue,
+                    Ok(_) => continue,
                     Err(RouteError::NotFound { .. }) => {
                         return Err(BodyError::new("the origin changed or deleted the file during the download"));
                     }
@@ -164,8 +164,8 @@ impl Reader {
         Ok(chunk)
     }
 
-    /// Opens the segment at the current position, and moves the prefetch window there.
-    async fn open(&mut self, preference: Preference) -> Result<(), RouteError> {
+    /// Opens the segment at the current position, and moves the prefetch window there. Returns [`Opened::is_confirmed`].
+    async fn open(&mut self, preference: Preference) -> Result<bool, RouteError> {
         let outside = || RouteError::Request("its range is outside of the file".into());
         let segment = self.segment_at(self.rest.start).ok_or_else(outside)?;
         if self.preference() == Preference::Cluster {
@@ -185,9 +185,10 @@ impl Reader {
         if matches!(opened, Err(RouteError::NotFound { .. })) {
             refresh(&self.shared, &self.map).await?;
         }
-        self.body = opened.map_err(|error| for_file(error, &self.map))?;
+        let opened = opened.map_err(|error| for_file(error, &self.map))?;
+        self.body = opened.body;
         self.body_end = end;
-        Ok(())
+        Ok(opened.is_confirmed)
     }
 
     fn prefetch_window(&self) -> Range<u64> {

@@ -13,7 +13,7 @@ use super::checksums::{Checksums, report_mismatch};
 use crate::{
     core::registry::HolderState,
     key::Key,
-    provider::{self, Block, Body, Segment, UpdateError, header_names::SHA256},
+    provider::{self, Block, Body, DataVersion, Segment, UpdateError, header_names::SHA256, version_in},
     request::{
         early_response::send,
         fetch_on_miss::{Wanted, ensure},
@@ -23,6 +23,9 @@ use crate::{
     runtime::{Shared, ports::updater::Interest},
 };
 
+/// The resolution of the time in a version.
+const CLOCK_TICK: Duration = Duration::from_millis(1);
+
 /// Where to read a block that no node holds or fetches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Preference {
@@ -30,6 +33,19 @@ pub(super) enum Preference {
     Cluster,
     /// Directly from the origin.
     Origin,
+}
+
+/// The bytes of a segment.
+pub(super) struct Opened {
+    pub(super) body: Body,
+    /// Whether the origin has sent them for this request, and so still has their version.
+    pub(super) is_confirmed: bool,
+}
+
+impl Opened {
+    fn from_origin(body: Body) -> Self {
+        Self { body, is_confirmed: true }
+    }
 }
 
 /// Returns the bytes of `segment`.
@@ -42,19 +58,19 @@ pub(super) async fn open(
     preference: Preference,
     client: HeaderMap,
     checksums: Option<Checksums>,
-) -> Result<Body, RouteError> {
+) -> Result<Opened, RouteError> {
     let expected = checksums.zip(Block::parse(&segment.block));
     let expected = expected.as_ref();
     if preference == Preference::Origin && is_cold(&shared, &segment.block) {
         return match checked_from_origin(&shared, &segment, expected).await {
-            Some(body) => Ok(body),
+            Some(body) => Ok(Opened::from_origin(body)),
             // Another node may reach the origin. If not, the leader classifies and caches the failure.
             None => from_cluster(&shared, &segment, client, expected).await,
         };
     }
     match from_cluster(&shared, &segment, client, expected).await {
         Err(error @ (RouteError::Failed { .. } | RouteError::Pending { .. })) => {
-            checked_from_origin(&shared, &segment, expected).await.ok_or(error)
+            checked_from_origin(&shared, &segment, expected).await.map(Opened::from_origin).ok_or(error)
         }
         result => result,
     }
@@ -74,7 +90,7 @@ pub(super) fn prefetch(shared: &Arc<Shared>, block: Key) {
     });
 }
 
-pub(super) fn is_cold(shared: &Shared, block: &Key) -> bool {
+pub(crate) fn is_cold(shared: &Shared, block: &Key) -> bool {
     !shared.lookup.live_holders(block).iter().any(|(_, state)| state.is_there() || *state == HolderState::Fetching)
 }
 
@@ -83,7 +99,8 @@ async fn from_cluster(
     Segment { block, range }: &Segment,
     client: HeaderMap,
     expected: Option<&(Checksums, Block)>,
-) -> Result<Body, RouteError> {
+) -> Result<Opened, RouteError> {
+    let began = Instant::now();
     let first = range.start;
     let last = range.end - 1;
     let request = Request::get("/").header(header::RANGE, format!("bytes={first}-{last}"));
@@ -103,7 +120,11 @@ async fn from_cluster(
         shared.routing.blocks.discard(version.file.clone(), vec![block.clone()]).await;
         AttemptError::FetchFailed("a block does not match its checksum".to_owned())
     } else {
-        return Ok(response.into_body());
+        // A response from a running download has no version yet.
+        let now_ms = shared.context.world.unix_ms();
+        let is_new = |version: DataVersion| version.age(now_ms).is_some_and(|age| age <= began.elapsed() + CLOCK_TICK);
+        let is_confirmed = version_in(response.headers()).is_none_or(is_new);
+        return Ok(Opened { body: response.into_body(), is_confirmed });
     };
     let attempts = vec![Attempt::new(shared.context.name.clone(), error)];
     Err(RouteError::Failed { key: block.clone(), attempts, retry_after: Duration::from_secs(1) })

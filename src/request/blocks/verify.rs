@@ -57,7 +57,7 @@ impl File {
         // A download that bypasses the cache is cheaper to hash than to buffer.
         let bypasses = is_whole && !has_space(shared) && map.blocks().any(|block| is_cold(shared, &block));
         if !bypasses && let Some(checksums) = Checksums::load(shared, map, digest).await {
-            return Reader::start(shared.clone(), map.clone(), range, request, Some(checksums)).await;
+            return Ok(Reader::start(shared.clone(), map.clone(), range, request, Some(checksums)).await?.body);
         }
         let is_foreign = request.extensions.get().is_some_and(|Supplier(own)| *own != version.etag);
         if is_foreign && (!(is_whole || is_resumption) || self.was_corrupt().await) {
@@ -67,7 +67,7 @@ impl File {
             });
         }
         let bytes = range.end - range.start;
-        let unchecked = Reader::start(shared.clone(), map.clone(), range.clone(), request, None).await?;
+        let unchecked = Reader::start(shared.clone(), map.clone(), range.clone(), request, None).await?.body;
         let check = if is_whole {
             Check::Whole(FileHasher::new(map, digest).into())
         } else {
@@ -126,7 +126,7 @@ impl File {
             let request = Request::new(()).into_parts().0;
             let mut hasher = FileHasher::new(map, digest);
             let content = Reader::start(shared.clone(), map.clone(), 0..map.version().size, &request, None).await;
-            let mut content = content.map_err(|error| error.to_string())?;
+            let mut content = content.map_err(|error| error.to_string())?.body;
             while let Some(frame) = content.frame().await {
                 hasher.update(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
             }

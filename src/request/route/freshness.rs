@@ -10,12 +10,13 @@ use crate::{
     core::router::{Requirement, StaleReason, Validated},
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{Body, DataVersion, FRESH, Scope, VALIDATION, tier::report_age},
-    request::{loop_check, policy::ServeStale, revalidate::revalidate, scoped_update},
+    provider::{Body, DataVersion, FRESH, REVOKED, Scope, VALIDATION, header_names::MAX_AGE, tier::report_age},
+    request::{loop_check, policy::ServeStale, revalidate::revalidate, scoped_update, stale_warning},
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
     runtime::{
         Shared,
         nested::{Dependents, without_slot},
+        validations::ValidationTerms,
     },
 };
 
@@ -35,8 +36,15 @@ impl Router {
         let asked_at = self.shared.context.uptime();
         let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
         let scope = scoped.map_or_else(Scope::all, |(scoped, body)| scoped.scope_of(&self.parts, body));
-        let validated = Box::pin(revalidate(&self.shared, &self.key, &scope, max_age, candidates));
+        let context = &self.shared.context;
+        let is_repository = context.provider.as_ref().is_some_and(|provider| provider.scoped(&self.key).is_some());
+        let wait = if is_repository { context.long_wait } else { self.policy.wait };
+        let terms = ValidationTerms { scope, max_age, wait };
+        let validated = Box::pin(revalidate(&self.shared, &self.key, &terms, candidates));
         let validated = timeout_at(self.deadline, without_slot(validated)).await;
+        if let Ok(Some((_, outcome))) = &validated {
+            stale_warning::record(&self.shared, &self.key, outcome);
+        }
         // The header tells the holder not to validate again.
         self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
         self.selection.requirement = self.policy.requirement();
@@ -47,7 +55,8 @@ impl Router {
         self.validation = match validated {
             Ok(Some((node, Validated::Fresh { version, .. }) | (_, Validated::FreshAt { node, version }))) => {
                 // This node decides when the response expires, so it has to know of the validation.
-                if serve_stale == ServeStale::IfUpdateFails && node != self.shared.context.name {
+                let expires_here = serve_stale == ServeStale::IfUpdateFails || self.parts.headers.contains_key(MAX_AGE);
+                if expires_here && terms.scope.is_all() && node != self.shared.context.name {
                     self.shared.routing.validations.confirm(&self.key, version, asked_at, self.validated_age);
                 }
                 if candidates[0] != node
@@ -60,6 +69,11 @@ impl Router {
                 // An earlier response must not be passed off as fresh.
                 self.selection.take_fallback();
                 ValidationState::Fresh
+            }
+            Ok(Some((_, Validated::Stale(StaleReason::Revoked)))) if serve_stale != ServeStale::Never => {
+                // Only the provider can word the refusal so that its client shows it.
+                self.parts.headers.insert(VALIDATION, HeaderValue::from_static(REVOKED));
+                ValidationState::Stale(StaleReason::Revoked)
             }
             Ok(Some((node, Validated::Stale(reason)))) => self.allow_stale(&node, reason)?,
             Ok(Some((_, Validated::UpdateFailed(Ensured::Pending)))) | Err(_) => return Err(self.still_fetching()),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use http::Request;
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
@@ -12,12 +12,14 @@ use crate::{
     core::updater::{Demand, FETCH_MAX},
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy, is_sparse_read},
+    provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy, OriginProbe, is_sparse_read},
     request::{
         fetch_missing::{Renewed, renew},
         fetch_on_miss::{RETRY, Wanted, ensure},
         holders::until_reachable,
-        loop_check, partial, pass_through,
+        loop_check,
+        origin_verdict::until_fetch_fails,
+        partial, pass_through,
         policy::{consumer_of, is_prefetch},
         scoped_update,
     },
@@ -92,6 +94,7 @@ impl Router {
     ) -> Result<Vec<NodeName>, RouteError> {
         let key = self.key.clone();
         let mut dependents = Dependents::of_task(&self.shared.lookup);
+        let is_probe = self.parts.extensions.get::<OriginProbe>().is_some();
         loop {
             let consumer = consumer_of(&self.parts);
             let can_bypass = pass_through::is_possible(&self.shared, &key, &self.parts);
@@ -104,6 +107,10 @@ impl Router {
             let ensured = tokio::select! {
                 ensured = ensure(&self.shared, &wanted) => ensured,
                 () = dependents.changed() => continue,
+                node = until_fetch_fails(&self.shared, &key).boxed(), if is_probe => {
+                    let error = AttemptError::FetchFailed("the origin does not respond".to_owned());
+                    return Err(self.error(vec![Attempt::new(node, error)]));
+                }
                 holders = until_reachable(&self.shared, &key, self.attempts.unanswered()) => {
                     self.attempts.reachable_again(&holders);
                     return Ok(Vec::new());

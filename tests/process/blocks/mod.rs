@@ -2,6 +2,7 @@
 
 mod buckets;
 mod capacity;
+mod changes;
 mod downloads;
 mod lifecycle;
 mod mirrors;

@@ -33,6 +33,7 @@ struct State {
     files: BTreeMap<String, (String, Bytes)>,
     redirects: BTreeMap<String, String>,
     versions: u64,
+    requests: usize,
     /// The ranges that were served.
     ranges: Vec<(String, Range<usize>)>,
     stalled: watch::Sender<Range<usize>>,
@@ -64,6 +65,14 @@ impl Origin {
         content
     }
 
+    pub(super) fn delete(&self, file: &str) {
+        self.state.lock().unwrap().files.remove(file);
+    }
+
+    pub(super) fn requests(&self) -> usize {
+        self.state.lock().unwrap().requests
+    }
+
     /// Redirects requests for `name` to a signed link for `file`.
     pub(super) fn redirect(&self, name: &str, file: &str) {
         self.state.lock().unwrap().redirects.insert(name.to_owned(), file.to_owned());
@@ -93,6 +102,7 @@ impl Origin {
 
 impl State {
     fn respond(&mut self, request: &Parts) -> Response {
+        self.requests += 1;
         let header = |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap());
         let status = |code: u16| Response::builder().status(code).body(Body::empty()).unwrap();
         let file = request.uri.path().rsplit('/').next().unwrap();

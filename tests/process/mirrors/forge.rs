@@ -56,6 +56,10 @@ impl Forge {
         self.state.lock().unwrap().connections
     }
 
+    pub(super) fn admit_strangers(&self) {
+        self.state.lock().unwrap().anonymous_response = None;
+    }
+
     /// Sets the response to all requests without credentials.
     pub(super) fn show_strangers(&self, status: u16, headers: &[(&str, &str)], body: &'static str) {
         let head = headers.iter().fold(Response::builder(), |head, (name, value)| head.header(*name, *value));

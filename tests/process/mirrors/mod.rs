@@ -9,6 +9,7 @@ mod mercurial;
 mod origin_errors;
 mod references;
 mod relay;
+mod stale;
 
 use std::path::Path;
 
@@ -30,10 +31,7 @@ impl Mirrored {
         let upstream = Upstream::start().await;
         upstream.create(REPO, &[("file", b"first")]).await;
         let forge = Forge::start(&upstream).await;
-        // A slow test machine must not turn a check into a timeout.
-        let timeout = if settings.contains("validation_timeout") { "" } else { "validation_timeout = '20s'\n" };
-        let cluster =
-            Cluster::start(nodes, &format!("{QUICK}{timeout}{settings}"), &["--git", &forge.template()]).await;
+        let cluster = Cluster::start(nodes, &format!("{QUICK}{settings}"), &["--git", &forge.template()]).await;
         clone(&cluster.nodes[0], &[]).await;
         cluster.until_held(REPO, nodes.min(2)).await;
         Self { cluster, forge, upstream }

@@ -24,13 +24,24 @@ impl Package {
 
     /// Reads the index or the tag. Returns the chosen version, and the path of its artifact.
     pub(super) async fn resolve(self, client: &Client, env: &Env) -> Result<(u32, String), String> {
+        Ok(self.choose(&self.index(client, env).await?).expect("an index names a version"))
+    }
+
+    /// Returns the version that a client is led to, and the newest that the cluster knows. The tag of an image has been seen at `tagged`.
+    pub(super) async fn chosen_and_known(self, client: &Client, env: &Env, tagged: u32) -> Result<(u32, u32), String> {
+        let index = self.index(client, env).await?;
+        let (chosen, _) = self.choose(&index).expect("an index names a version");
+        let known = index["versions"].as_object().map_or(tagged, |versions| versions.len() as u32 - 1);
+        Ok((chosen, known))
+    }
+
+    async fn index(self, client: &Client, env: &Env) -> Result<Value, String> {
         let (path, accept) = match self {
             Self::Npm(name) if env.chance(0.5) => (format!("/npm/{name}"), "application/vnd.npm.install-v1+json"),
             Self::Npm(name) => (format!("/npm/{name}"), "application/json"),
             Self::Image(name) => (format!("/v2/{name}/manifests/latest"), "*/*"),
         };
-        let index = serde_json::from_slice(&get(client, &path, accept).await?).expect("an index is JSON");
-        Ok(self.choose(&index).expect("an index names a version"))
+        Ok(serde_json::from_slice(&get(client, &path, accept).await?).expect("an index is JSON"))
     }
 
     fn choose(self, index: &Value) -> Option<(u32, String)> {

@@ -9,7 +9,7 @@ use datad_gossip::{
     Client, NodeBuilder,
     providers::{
         FilesConfig,
-        mirror::{CacheRule, Mirror, MirrorConfig, MirrorKind},
+        mirror::{CacheRule, IndexFallback, Mirror, MirrorConfig, MirrorKind},
     },
 };
 use futures::future::join_all;
@@ -65,6 +65,7 @@ fn setup(node: NodeBuilder, env: Env) -> NodeBuilder {
     let open = |kind: MirrorKind| {
         let mut config = MirrorConfig::new(kind, FilesConfig::new("https://origin.example", format!("/{kind}")));
         config.rules.push(CacheRule::expiring("*", Some(MAX_AGE)));
+        config.fallback = IndexFallback::Held;
         Mirror::open_on(config, env.place().files, Some(Arc::new(Connection(env.clone()))))
     };
     match [MirrorKind::Npm, MirrorKind::Oci].into_iter().map(open).collect() {
@@ -127,6 +128,21 @@ async fn use_packages(client: &Client, env: &Env, is_judged: bool) {
     }
 }
 
+/// Resolves all packages at a slow origin, while the cluster knows a version that it does not hold.
+async fn check_slow_origin(client: &Client, env: &Env) {
+    join_all(PACKAGES.map(|package| publish(client, env, package))).await;
+    sleep(SPREADING).await;
+    let delay = Duration::from_secs(env.random(4..19));
+    set_health(env, Health::Slow(delay));
+    let resolve = async |package: Package| {
+        let found = package.chosen_and_known(client, env, Origin::of(env).newest(package.name())).await;
+        env.judge(s51_outages::check_slow(package.name(), &found));
+    };
+    join_all(PACKAGES.map(resolve)).await;
+    set_health(env, Health::Works);
+    sleep(delay).await;
+}
+
 /// Goes through one whole outage with the data that the faults have left.
 async fn check(client: Client, env: Env) {
     set_health(&env, Health::Works);
@@ -137,6 +153,7 @@ async fn check(client: Client, env: Env) {
     };
     let newest = |package: Package| before.newest(package.name());
     join_all(PACKAGES.map(|package| install(package, newest(package)))).await;
+    check_slow_origin(&client, &env).await;
     for _ in 0..env.random(1..8) {
         join_all(PACKAGES.map(|package| publish(&client, &env, package))).await;
     }

@@ -18,6 +18,8 @@ use crate::env::Env;
 pub(super) enum Health {
     #[default]
     Works,
+    /// It answers each request after this time.
+    Slow(Duration),
     Refuses,
     Fails,
     Limits,
@@ -83,6 +85,9 @@ pub(super) struct Connection(pub(super) Env);
 impl Transport for Connection {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
         self.0.think(Duration::from_millis(40)).await;
+        if let Health::Slow(delay) = Origin::of(&self.0).health {
+            tokio::time::sleep(delay).await;
+        }
         while Origin::of(&self.0).health == Health::Hangs {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }

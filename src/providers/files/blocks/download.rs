@@ -43,6 +43,7 @@ impl Files {
             (Some(block), None) if Block::checksums_of(&block.version.file).as_ref() == Some(name) => {
                 return Err(UpdateError::NotFound);
             }
+            (Some(_), None) if Block::marked_file(name).is_some() => return Err(UpdateError::NotFound),
             (Some(block), None) => return self.download_block(name, block).await.map(Some),
             (None, _) => {}
         }

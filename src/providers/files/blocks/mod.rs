@@ -15,4 +15,4 @@ mod first_range;
 mod late_range;
 mod stub;
 
-pub(super) use self::stub::resolve_stub;
+pub(super) use self::stub::{map_of, resolve_stub};

@@ -7,7 +7,10 @@ use http::{HeaderMap, Method, Response, StatusCode, header, request::Parts};
 
 use crate::{
     key::Key,
-    provider::{BLOCK_MAP, BlockMap, Body, ServeError, VERSION, header_names::DIGEST},
+    provider::{
+        BLOCK_MAP, BlockMap, Body, ServeError, VERSION,
+        header_names::{DIGEST, SPLIT},
+    },
     providers::{
         files::{content::Content, manifest::Object},
         parts::{Validators, head_of},
@@ -27,7 +30,7 @@ pub(super) fn replace_content(mut content: Content, map: &BlockMap) -> Content {
 }
 
 /// Returns the map in `object`, if it is a stub.
-pub(super) fn map_of(file: &Key, object: &Object) -> Option<BlockMap> {
+pub(in crate::providers::files) fn map_of(file: &Key, object: &Object) -> Option<BlockMap> {
     BlockMap::parse(file, object.headers.get(BLOCK_MAP.as_str())?)
 }
 
@@ -64,6 +67,12 @@ fn respond(file: &Key, request: &Parts, stored: &HeaderMap) -> Option<Response<B
             response.headers_mut().insert(name, value.clone());
         }
     }
-    response.headers_mut().remove(if range.is_some() { header::CONTENT_LENGTH } else { BLOCK_MAP });
+    let headers = response.headers_mut();
+    if range.is_some() {
+        headers.remove(header::CONTENT_LENGTH);
+    } else {
+        headers.remove(BLOCK_MAP);
+        headers.insert(SPLIT, stored.get(BLOCK_MAP)?.clone());
+    }
     Some(response)
 }

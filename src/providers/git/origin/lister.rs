@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// How long a listing may pause once it has started.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the protocol version of an origin is remembered.
 const PROTOCOL_TTL: Duration = Duration::from_secs(600);
 

@@ -27,7 +27,7 @@ pub(crate) const KEEP_ALIVE: &[u8] = b"0005\x01";
 /// Starts the packfile section of a response.
 pub(crate) const PACKFILE: &[u8] = b"000dpackfile\n";
 
-const RESULT: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
+pub(crate) const RESULT: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, max-age=0, must-revalidate");
 
 /// The sideband channels other than the pack data.

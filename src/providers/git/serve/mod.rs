@@ -5,3 +5,4 @@ pub(super) mod bundle;
 pub(super) mod early;
 pub(super) mod pack_cache;
 mod relay;
+pub(super) mod stale;

@@ -1,4 +1,4 @@
-//! The fallback of npm and PyPI: an index that [leads resolvers](super::steering) to held versions.
+//! The optional fallback of npm and PyPI: an index that [leads resolvers](super::steering) to held versions.
 
 use async_trait::async_trait;
 use http::HeaderMap;

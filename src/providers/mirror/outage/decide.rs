@@ -2,18 +2,7 @@
 //!
 //! Most facts cost a request, so the decision also says which one to find out next.
 
-/// How a fallback relates to the current answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// The origin's last answer, or the same content under another key.
-    Equal,
-    /// Another representation, which can be validated.
-    Variant,
-    /// An earlier target of a tag or a branch, or an earlier generation of an index.
-    Earlier,
-    /// The current index, which leads to older versions. Lock files make that possible for most packages at most times.
-    Steered,
-}
+pub(crate) use crate::provider::FallbackKind as Kind;
 
 /// How the request for the current answer has fared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +23,15 @@ pub(crate) enum Current {
 pub(crate) enum Validation {
     Unknown,
     Passed,
+    /// The wait for it has ended, but the origin may only be slow.
+    Overdue,
     Failed,
+}
+
+impl Validation {
+    fn is_stale(self) -> bool {
+        matches!(self, Self::Overdue | Self::Failed)
+    }
 }
 
 /// What the cluster holds beside the current answer.
@@ -63,7 +60,6 @@ pub(crate) enum Probe {
     Unknown,
     Passed,
     Refused,
-    TimedOut,
     Failed,
 }
 
@@ -86,12 +82,24 @@ pub(crate) enum Step {
     Current,
     Search,
     Validate,
-    Probe,
+    /// Waits until an overdue validation has passed or failed.
+    AwaitVerdict,
+    Probe(SlowProbe),
     FallBack,
 }
 
+/// What a probe counts as if it outlasts the validation timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SlowProbe {
+    Passes,
+    /// It passes if the origin answers the overdue validation.
+    FollowsValidation,
+    /// The request waits for its result.
+    IsAwaited,
+}
+
 pub(crate) fn decide(facts: Facts) -> Step {
-    let is_stale = facts.validation == Validation::Failed;
+    let is_stale = facts.validation.is_stale();
     if facts.held == Held::NothingBetter {
         return Step::Current;
     }
@@ -107,10 +115,9 @@ pub(crate) fn decide(facts: Facts) -> Step {
     }
 }
 
-/// Demands more than one failed validation, because a lock file would keep the older version.
+/// Demands a failure rather than a timeout, because a lock file would keep the older version.
 fn decide_on_older(facts: Facts) -> Step {
-    let is_stale = facts.validation == Validation::Failed;
-    let is_suspected = is_stale || facts.is_origin_failing;
+    let is_suspected = facts.validation.is_stale() || facts.is_origin_failing;
     if facts.kind == Kind::Steered && !is_suspected {
         return Step::Current;
     }
@@ -122,12 +129,33 @@ fn decide_on_older(facts: Facts) -> Step {
         _ => {}
     }
     match (missing, facts.probe) {
-        (None, _) => fall_back_if(is_stale && facts.kind == Kind::Earlier),
+        (None, _) if facts.kind == Kind::Steered => Step::Current,
+        (None, _) | (_, Probe::Refused) => decide_by_validation(facts.validation),
         (Some(Missing::Large), Probe::Unknown) if !is_suspected => Step::Current,
-        (_, Probe::Unknown) => Step::Probe,
+        (_, Probe::Unknown) => Step::Probe(slow_probe(facts)),
         (_, Probe::Passed) => Step::Current,
-        (_, Probe::Failed) | (Some(Missing::Wanted), Probe::TimedOut) => Step::FallBack,
-        (_, Probe::Refused | Probe::TimedOut) => fall_back_if(is_stale),
+        (_, Probe::Failed) => Step::FallBack,
+    }
+}
+
+/// Keeps a slow origin from delaying an answer that is ready.
+fn slow_probe(facts: Facts) -> SlowProbe {
+    let has_answer = !matches!(facts.current, Current::Pending | Current::Overdue);
+    if !has_answer || facts.held == Held::Better(Some(Missing::Wanted)) {
+        return SlowProbe::IsAwaited;
+    }
+    match facts.validation {
+        Validation::Unknown | Validation::Passed => SlowProbe::Passes,
+        Validation::Overdue => SlowProbe::FollowsValidation,
+        Validation::Failed => SlowProbe::IsAwaited,
+    }
+}
+
+fn decide_by_validation(validation: Validation) -> Step {
+    match validation {
+        Validation::Unknown | Validation::Passed => Step::Current,
+        Validation::Overdue => Step::AwaitVerdict,
+        Validation::Failed => Step::FallBack,
     }
 }
 
@@ -160,17 +188,18 @@ mod tests {
             current,
             ..it
         });
-        let all = vary(all, &[Validation::Unknown, Validation::Passed, Validation::Failed], |it, validation| Facts {
-            validation,
-            ..it
-        });
+        let all = vary(
+            all,
+            &[Validation::Unknown, Validation::Passed, Validation::Overdue, Validation::Failed],
+            |it, validation| Facts { validation, ..it },
+        );
         let better = [None, Some(Missing::Wanted), Some(Missing::Small), Some(Missing::Large)].map(Held::Better);
         let all =
             vary(all, &[&better[..], &[Held::Unknown, Held::NothingBetter]].concat(), |it, held| Facts { held, ..it });
-        let all =
-            vary(all, &[Probe::Unknown, Probe::Passed, Probe::Refused, Probe::TimedOut, Probe::Failed], |it, probe| {
-                Facts { probe, ..it }
-            });
+        let all = vary(all, &[Probe::Unknown, Probe::Passed, Probe::Refused, Probe::Failed], |it, probe| Facts {
+            probe,
+            ..it
+        });
         let mut all = vary(all, &[false, true], |it, is_origin_failing| Facts { is_origin_failing, ..it });
         all.retain(select);
         assert!(!all.is_empty());
@@ -183,9 +212,10 @@ mod tests {
     fn no_step_is_repeated() {
         for_all(|it| it.held != Held::Unknown, |step| step != Step::Search);
         for_all(|it| it.validation != Validation::Unknown, |step| step != Step::Validate);
+        for_all(|it| it.validation != Validation::Overdue, |step| step != Step::AwaitVerdict);
         for_all(
             |it| it.probe != Probe::Unknown || !matches!(it.held, Held::Better(Some(_))),
-            |step| step != Step::Probe,
+            |step| !matches!(step, Step::Probe(_)),
         );
         for_all(|it| it.held == Held::NothingBetter, |step| step == Step::Current);
     }
@@ -206,7 +236,7 @@ mod tests {
     #[test]
     fn steering_costs_a_working_origin_nothing() {
         for_all(
-            |it| it.kind == Kind::Steered && it.validation != Validation::Failed && !it.is_origin_failing,
+            |it| it.kind == Kind::Steered && !it.validation.is_stale() && !it.is_origin_failing,
             |step| step == Step::Current,
         );
     }
@@ -215,11 +245,9 @@ mod tests {
     fn a_slow_response_alone_leads_to_nothing_older() {
         for_all(
             |it| {
-                let has_failed = it.current == Current::Failed
-                    || it.validation == Validation::Failed
-                    || it.probe == Probe::Failed
-                    || it.held == Held::Better(Some(Missing::Wanted));
-                it.kind != Kind::Equal && !has_failed
+                let has_failed =
+                    it.current == Current::Failed || it.validation == Validation::Failed || it.probe == Probe::Failed;
+                matches!(it.kind, Kind::Earlier | Kind::Steered) && !has_failed
             },
             |step| step != Step::FallBack,
         );

@@ -5,13 +5,14 @@ use std::{future::pending, pin::pin, sync::OnceLock, time::Duration};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::decide::{Current, Facts, Held, Kind, Missing, Probe, Step, Validation, decide};
+use super::decide::{Current, Facts, Held, Kind, Missing, Probe, SlowProbe, Step, Validation, decide};
 use crate::{
     key::Key,
-    provider::{FRESH, MountError, Report, ServedBy, VALIDATION, expiry},
+    provider::{FRESH, MountError, OriginProbe, OriginVerdict, Report, ServedBy, VALIDATION, expiry},
     providers::mirror::{
+        config::IndexFallback,
         exchange::{Exchange, is_failure},
         rules::Lifetime,
     },
@@ -35,6 +36,11 @@ pub(crate) trait Fallback<B: Send>: Send {
 
     /// Returns the headers of the index or the pointer, if it has been read.
     fn index(&self) -> Option<&HeaderMap> {
+        None
+    }
+
+    /// Returns the key of the index or the pointer, unless that is the requested one.
+    fn index_key(&self) -> Option<&Key> {
         None
     }
 
@@ -75,6 +81,7 @@ enum Finding<B> {
     Overdue,
     Searched(Option<Better>),
     Validated(Option<HeaderValue>),
+    Judged(OriginVerdict),
     Probed(Probe),
     Served(Option<Outcome<B>>),
 }
@@ -104,9 +111,6 @@ impl Exchange<'_> {
             if step == Step::Current
                 && let Some(answer) = answer
             {
-                if facts.current == Current::Delivered {
-                    self.cluster.report(self.key, Report::Delivered);
-                }
                 return answer;
             }
             let mut work = pin!(self.perform(facts, fallback, missing.clone(), origin.wait));
@@ -131,8 +135,12 @@ impl Exchange<'_> {
                     facts.held = Held::Better(missing.as_ref().map(|(_, kind)| *kind));
                 }
                 Finding::Validated(stale) => {
-                    facts.validation = if stale.is_some() { Validation::Failed } else { Validation::Passed };
+                    facts.validation = stale.as_ref().map_or(Validation::Passed, validation_by_cause);
                     cause = stale;
+                }
+                Finding::Judged(OriginVerdict::Failed) => facts.validation = Validation::Failed,
+                Finding::Judged(OriginVerdict::Answered | OriginVerdict::Unknown) => {
+                    facts.validation = Validation::Passed
                 }
                 Finding::Probed(probe) => facts.probe = probe,
                 Finding::Served(Some(outcome)) => return self.mark(outcome, facts, cause),
@@ -155,26 +163,48 @@ impl Exchange<'_> {
             }
             Step::Search => Finding::Searched(fallback.search().await),
             Step::Validate => Finding::Validated(fallback.validate().await),
-            Step::Probe => {
+            Step::AwaitVerdict => {
+                let key = fallback.index_key().unwrap_or(self.key).clone();
+                Finding::Judged(self.cluster.origin_verdict(&key).await)
+            }
+            Step::Probe(slow) => {
                 let (key, kind) = missing.expect("only a known part is probed");
-                let probe = timeout(wait, Box::pin(self.probe(&key, kind))).await.unwrap_or(Probe::TimedOut);
-                if probe == Probe::TimedOut {
-                    self.cluster.report(&key, Report::TimedOut);
+                let index = fallback.index_key().unwrap_or(self.key).clone();
+                tokio::select! {
+                    biased;
+                    probe = Box::pin(self.probe(&key, kind)) => Finding::Probed(probe),
+                    true = self.passes_when_slow(slow, &index) => Finding::Probed(Probe::Passed),
                 }
-                Finding::Probed(probe)
             }
             Step::FallBack => Finding::Served(fallback.serve().await.filter(|outcome| !is_failure(outcome))),
         }
     }
 
-    async fn probe(&self, key: &Key, kind: Missing) -> Probe {
-        let reply = if kind == Missing::Large {
-            self.route_stored(key, Lifetime::Forever, &Method::HEAD, &[]).await
-        } else {
-            let mut request = self.request.clone();
-            request.method = Method::GET;
-            Exchange { request: &request, stale: &OnceLock::new(), ..self.clone() }.respond_as(key).await
+    async fn passes_when_slow(&self, slow: SlowProbe, index: &Key) -> bool {
+        let overdue = sleep(self.cluster.origin_state(index).validation_timeout);
+        let passes = match slow {
+            SlowProbe::Passes => true,
+            SlowProbe::FollowsValidation => self.cluster.origin_verdict(index).await == OriginVerdict::Answered,
+            SlowProbe::IsAwaited => false,
         };
+        overdue.await;
+        passes
+    }
+
+    async fn probe(&self, key: &Key, kind: Missing) -> Probe {
+        let mut request = self.request.clone();
+        request.method = Method::GET;
+        request.extensions.insert(OriginProbe);
+        let exchange = Exchange { request: &request, stale: &OnceLock::new(), ..self.clone() };
+        let reply = if kind == Missing::Large {
+            exchange.route_stored(key, Lifetime::Forever, &Method::HEAD, &[]).await
+        } else {
+            exchange.respond_as(key).await
+        };
+        // The fetch is queued or slow. Silence would have ended the request sooner.
+        if matches!(reply, Err(MountError::Route(RouteError::Pending { .. }))) {
+            return Probe::Passed;
+        }
         if is_failure(&reply) {
             return Probe::Failed;
         }
@@ -188,11 +218,17 @@ impl Exchange<'_> {
         if is_overdue {
             self.cluster.report(self.key, Report::TimedOut);
         }
+        self.cluster.report(self.key, Report::FellBack(facts.kind));
         let _ = self.stale.set(cause.unwrap_or(if is_overdue { TIMEOUT } else { UNAVAILABLE }));
         if let (Ok(response), Kind::Earlier | Kind::Steered) = (&mut outcome, facts.kind) {
             expiry::set_max_age(response.headers_mut(), Duration::ZERO);
         }
         outcome
+    }
+
+    /// Returns whether clients may get an index that the origin never gave.
+    pub(crate) fn may_invent_index(&self) -> bool {
+        self.site.fallback == IndexFallback::Held || self.cluster.origin_state(self.key).is_offline
     }
 
     /// Chooses among large `missing` files: one that a client has failed to get, or else the first.
@@ -218,10 +254,14 @@ fn classify<B>(outcome: &Outcome<B>, is_content: bool) -> Current {
 
 fn validation_of(index: &HeaderMap) -> Validation {
     match index.get(VALIDATION) {
-        Some(state) if state != FRESH => Validation::Failed,
+        Some(state) if state != FRESH => validation_by_cause(state),
         Some(_) if index.get(header::AGE).is_none_or(|age| age == "0") => Validation::Passed,
         _ => Validation::Unknown,
     }
+}
+
+fn validation_by_cause(cause: &HeaderValue) -> Validation {
+    if cause == TIMEOUT { Validation::Overdue } else { Validation::Failed }
 }
 
 /// Returns why a response is stale.

@@ -100,6 +100,10 @@ impl Exchange<'_> {
         format: &'static dyn HashedIndex,
         open: &(dyn Fn() -> BoxFuture<'a, Reply> + Sync),
     ) -> Reply {
+        // The substitute of an unsigned index mixes generations.
+        if !format.is_signed() && !self.may_invent_index() {
+            return open().await;
+        }
         let (head, content) = open().await?.into_parts();
         let mut earlier = EarlierGeneration { exchange: self, key, format, head: head.clone(), has_changed: false };
         let current = Box::pin(async { Ok(Response::from_parts(head, content)) });
@@ -149,6 +153,10 @@ impl Fallback<Body> for EarlierGeneration<'_> {
 
     fn index(&self) -> Option<&HeaderMap> {
         Some(&self.head.headers)
+    }
+
+    fn index_key(&self) -> Option<&Key> {
+        Some(self.key)
     }
 
     fn is_for_content(&self) -> bool {

@@ -1,4 +1,5 @@
-//! While the origin fails, and offline, a mirror leads clients to what the cluster holds.
+//! While the origin fails, and offline, a mirror serves answers that the origin has given before. Only offline or with
+//! `fallback=held` does it make up an index that leads to held versions.
 //!
 //! ```text
 //!   decide (pure)  <-- facts --  driver  -- steps -->  a fallback: cold, pointers, generations, gate/steered

@@ -127,6 +127,10 @@ impl Fallback<Body> for EarlierTarget<'_> {
         Some(self.pointer.headers())
     }
 
+    fn index_key(&self) -> Option<&Key> {
+        Some(self.key)
+    }
+
     /// A registry may limit GET but not HEAD, and containerd does not ask for the tag again.
     fn is_for_content(&self) -> bool {
         self.exchange.request.method != Method::HEAD || self.exchange.key != self.key

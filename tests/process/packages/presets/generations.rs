@@ -53,6 +53,15 @@ async fn apt_gets_the_release_whose_components_are_all_held() {
 
 #[tokio::test(start_paused = true)]
 async fn conda_gets_the_newest_held_shard_of_each_package() {
+    assert_shard_in_outage("conda=URL max-age=0s fallback=held", 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_default_conda_gets_the_last_shard_index() {
+    assert_shard_in_outage("conda=URL max-age=0s", 5).await;
+}
+
+async fn assert_shard_in_outage(mirror: &str, expected: u8) {
     const INDEX: &str = "/conda/noarch/repodata_shards.msgpack.zst";
     let packed = |a: u8, b: u8| {
         let shards = Value::Map(vec![("a".into(), vec![a; 32].into()), ("b".into(), vec![b; 32].into())]);
@@ -65,7 +74,7 @@ async fn conda_gets_the_newest_held_shard_of_each_package() {
         bytes
     };
     let origin = Registry::start().await;
-    let cluster = Nodes::start(3, &origin.router, "conda=URL max-age=0s").await;
+    let cluster = Nodes::start(3, &origin.router, mirror).await;
     let node = &cluster.nodes[0];
     for (a, b, used) in [(1, 2, 1), (3, 4, 4), (5, 6, 6)] {
         let shard = format!("/noarch/{}.msgpack.zst", hex::encode([used; 32]));
@@ -77,7 +86,7 @@ async fn conda_gets_the_newest_held_shard_of_each_package() {
     }
     origin.state().delay = Duration::from_secs(3_600);
     for node in &cluster.nodes {
-        assert_eq!(zstd::decode_all(&*get(node, INDEX).await.body).unwrap(), packed(1, 6));
+        assert_eq!(zstd::decode_all(&*get(node, INDEX).await.body).unwrap(), packed(expected, 6));
     }
 }
 

@@ -8,5 +8,6 @@ mod pointers;
 mod protocols;
 mod quirks;
 mod rules;
+mod slow;
 mod steering;
 mod variants;

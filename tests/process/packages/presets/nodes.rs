@@ -13,7 +13,7 @@ use datad_gossip::{
     providers::{
         FilesConfig, Transport,
         files::BlockConfig,
-        mirror::{CacheRule, Mirror, MirrorConfig},
+        mirror::{CacheRule, IndexFallback, Mirror, MirrorConfig},
     },
     testing,
     world::{Disk, Machine, Socket, World},
@@ -81,10 +81,11 @@ fn open(mirror: &str, folder: &std::path::Path, transport: Arc<Direct>) -> Mirro
     let mut config = MirrorConfig::new(kind.parse().unwrap(), FilesConfig::new(url, folder.join(name)));
     config.name = Some(name.to_owned());
     for (setting, value) in settings {
-        let time = humantime::parse_duration(value).unwrap();
+        let time = || humantime::parse_duration(value).unwrap();
         match setting {
-            "max-age" => config.rules.push(CacheRule::expiring("*", Some(time))),
-            "min-age" => config.min_age = time,
+            "max-age" => config.rules.push(CacheRule::expiring("*", Some(time()))),
+            "min-age" => config.min_age = time(),
+            "fallback" => config.fallback = IndexFallback::Held,
             _ => panic!("unknown setting {setting}"),
         }
     }

@@ -1,0 +1,90 @@
+//! Measures how long a call has waited for its origin's next byte.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use tokio::time::{Instant, sleep};
+
+use super::body::{Body, BodyError, body};
+
+/// The clock of one call. Clones share it. By default it runs only while the node's HTTP client waits, so a slow disk does not count.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SilenceClock(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    since: Option<Instant>,
+    is_continuous: bool,
+}
+
+impl SilenceClock {
+    /// Starts a clock that each byte resets, but that never stops. It also suits providers with a client of their own.
+    pub(crate) fn continuous() -> Self {
+        Self(Arc::new(Mutex::new(State { since: Some(Instant::now()), is_continuous: true })))
+    }
+
+    pub(crate) fn note_waiting(&self) {
+        self.state().since.get_or_insert_with(Instant::now);
+    }
+
+    pub(crate) fn note_received(&self) {
+        let mut state = self.state();
+        state.since = state.is_continuous.then(Instant::now);
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.state().since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Completes when the origin has been silent for `limit`. Cancel safe.
+    pub(crate) async fn reaches(&self, limit: Duration) {
+        while self.elapsed() < limit {
+            sleep(limit.saturating_sub(self.elapsed())).await;
+        }
+    }
+
+    /// Makes the reads of `content` drive this clock.
+    pub(crate) fn time_body(self, content: Body) -> Body {
+        body(TimedBody { clock: self, content })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+struct TimedBody {
+    clock: SilenceClock,
+    content: Body,
+}
+
+impl http_body::Body for TimedBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let polled = Pin::new(&mut self.content).poll_frame(context);
+        match polled {
+            Poll::Pending => self.clock.note_waiting(),
+            Poll::Ready(_) => self.clock.note_received(),
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.content.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.content.size_hint()
+    }
+}

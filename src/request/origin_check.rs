@@ -1,0 +1,288 @@
+//! Compares this node's copy of a key with its origin.
+//!
+//! Invariants: for each key and scope, one check runs and at most one is queued. A check runs in a task of its own, so its clock
+//! outlives the client. One that has failed by its silence makes way for the next, and continues in the background.
+
+use std::{
+    future::pending,
+    panic::AssertUnwindSafe,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use futures::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, debug, error, warn};
+
+use crate::{
+    core::router::{RECOVERY_WAIT, StaleReason, Subject},
+    key::Key,
+    net::wire::Ensured,
+    provider::{
+        DataVersion, Provider, REVOKED, Scope, UpdateError, Validation,
+        handover::Slot,
+        silence::SilenceClock,
+        tier::{OriginCall, UpstreamAge},
+    },
+    runtime::{
+        Shared,
+        origin_watch::{self, CHECK_TIMEOUT, SLOW_ERROR},
+        validations::{Checked, Comparison},
+    },
+};
+
+/// Fetches a change that no request waits for any more.
+pub(super) type LateUpdate = Arc<dyn Fn(Option<DataVersion>) -> BoxFuture<'static, ()> + Send + Sync>;
+
+#[derive(Clone)]
+pub(super) enum CheckPurpose {
+    /// It joins only a check that starts after this one was requested.
+    Validation(LateUpdate),
+    /// It finds out whether the origin answers. It joins a running check, and updates nothing.
+    Probe,
+}
+
+#[derive(Clone)]
+pub(super) struct OriginCheck {
+    pub(super) shared: Arc<Shared>,
+    pub(super) provider: Arc<dyn Provider>,
+    pub(super) key: Key,
+    pub(super) scope: Scope,
+    /// What an upstream tier is told.
+    pub(super) max_age: Duration,
+    pub(super) purpose: CheckPurpose,
+}
+
+impl OriginCheck {
+    /// Returns the result of the shared check. If the caller leaves, a check that it has started continues.
+    pub(super) async fn join(&self) -> Checked {
+        let (sender, result) = oneshot::channel();
+        let mut task = self.clone().run_for(sender).in_current_span().boxed();
+        // It joins at once, so that requests that arrive together share a check however their tasks are scheduled.
+        if (&mut task).now_or_never().is_none() {
+            self.shared.context.spawn(task);
+        }
+        result.await.unwrap_or(Err(StaleReason::Unavailable))
+    }
+
+    async fn run_for(self, mut caller: oneshot::Sender<Checked>) {
+        let checks = &self.shared.routing.validations.checks;
+        let subject = self.subject();
+        let started = OnceLock::new();
+        let run = Box::pin(async {
+            let _ = started.set(());
+            self.run().await
+        });
+        let joined = match self.purpose {
+            CheckPurpose::Validation(_) => checks.join_next(&subject, run).boxed(),
+            CheckPurpose::Probe => checks.join_running(&subject, run).boxed(),
+        };
+        let abandoned = async {
+            caller.closed().await;
+            if started.get().is_some() {
+                pending::<()>().await;
+            }
+        };
+        let checked = tokio::select! {
+            biased;
+            checked = joined => checked,
+            () = abandoned => return,
+        };
+        if caller.send(checked).is_err() {
+            self.update_late(checked).await;
+        }
+    }
+
+    /// Asks the origin until it has responded or failed. After a known failure, only an occasional check asks, and hardly waits.
+    async fn run(&self) -> Checked {
+        let routing = &self.shared.routing;
+        let subject = self.subject();
+        let has_failed = routing.origins.has_failed(&subject);
+        if has_failed && !routing.origins.admit_probe(&self.key) {
+            return Err(StaleReason::Unavailable);
+        }
+        self.pace().await.inspect_err(|reason| routing.validations.count(Err(*reason)))?;
+        let responded = CancellationToken::new();
+        let failed = CancellationToken::new();
+        let mut check = self.clone().watched(has_failed, responded.clone(), failed.clone()).boxed();
+        let given_up = async { if has_failed { sleep(RECOVERY_WAIT).await } else { failed.cancelled().await } };
+        routing.validations.begin_check(subject.clone(), self.now(), responded.clone());
+        let checked = tokio::select! {
+            biased;
+            checked = &mut check => Some(checked),
+            Some(()) = responded.run_until_cancelled(given_up) => None,
+        };
+        routing.validations.end_check(&subject);
+        if let Some(checked) = checked {
+            return checked;
+        }
+        let this = self.clone();
+        self.shared.context.spawn(async move { this.update_late(check.await).await });
+        Err(StaleReason::Unavailable)
+    }
+
+    /// Runs the check, and cancels `failed` if the origin stays silent.
+    async fn watched(self, had_failed: bool, responded: CancellationToken, failed: CancellationToken) -> Checked {
+        let Self { shared, key, .. } = &self;
+        let routing = &shared.routing;
+        let clock = SilenceClock::continuous();
+        let began = self.now();
+        let mut check = Box::pin(self.compare(&clock, &responded));
+        // A request that an outage has swallowed says nothing once that is over.
+        let counts = || !had_failed || routing.origins.has_failed(&self.subject());
+        tokio::select! {
+            biased;
+            checked = &mut check => {
+                let took = self.now() - began;
+                if checked == Err(StaleReason::Unavailable) && took >= SLOW_ERROR && counts() {
+                    origin_watch::record_slow_failure(&routing.origins, &self.subject(), took);
+                }
+                return checked;
+            }
+            Some(()) = responded.run_until_cancelled(origin_watch::until_silent(routing, key, &clock)) => {}
+        }
+        if counts() {
+            origin_watch::record_silence(&routing.origins, &self.subject(), clock.elapsed());
+        }
+        if !had_failed {
+            warn!(%key, "validation timed out; the copy counts as stale until the origin responds");
+        }
+        routing.validations.count(Err(StaleReason::Timeout));
+        failed.cancel();
+        check.await
+    }
+
+    /// Asks the origin, and hands a response with new content to an update.
+    async fn compare(&self, clock: &SilenceClock, responded: &CancellationToken) -> Checked {
+        let Self { shared, provider, key, .. } = self;
+        let slot = Slot::default();
+        let call = shared.routing.tiers.origin_call(key, Some(self.max_age)).with_clock(clock.clone());
+        let call = call.with_responded(responded.clone()).with_handover(Some(slot.clone()));
+        let limit = CHECK_TIMEOUT.max(shared.context.config.request_patience);
+        let asked = timeout(limit, Box::pin(self.ask(call)));
+        let (checked, download) = if self.scope.is_all() && !self.is_probe() {
+            shared.routing.validations.handovers.validate(key, &slot, asked).await
+        } else {
+            (asked.await, None)
+        };
+        let mut checked = checked.map_err(|_| StaleReason::Timeout)?;
+        responded.cancel();
+        // The download is as old as this check, so later requests must not join its update. They wait for the next check.
+        if download.is_some()
+            && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
+            && let Ok(Ensured::Ready(_)) = shared.ports.updater.refresh_changed(key.clone()).await
+            && let Ok(Ok(version)) = timeout(shared.context.config.validation_timeout, provider.version(key)).await
+        {
+            *target = Some(version.unwrap_or_default());
+        }
+        checked
+    }
+
+    async fn ask(&self, call: OriginCall) -> Checked {
+        let state = &self.shared.routing.validations;
+        let started = self.now();
+        let (mut result, mut upstream) = self.call_provider(call.clone()).await;
+        let needs_retry = matches!(result, Err(UpdateError::Unavailable(_))) && self.now() - started >= SLOW_ERROR;
+        if needs_retry && !self.shared.routing.origins.has_failed(&self.subject()) && self.pace().await.is_ok() {
+            (result, upstream) = self.call_provider(call).await;
+        }
+        self.record(result.as_ref().err());
+        let validation = match result {
+            Ok(validation) => validation,
+            Err(error) => {
+                debug!(key = %self.key, %error, "validation failed");
+                let reason = StaleReason::from(&error);
+                state.count(Err(reason));
+                let is_revoked_upstream = upstream.stale.is_some_and(|label| label == REVOKED);
+                return Err(if is_revoked_upstream { StaleReason::Revoked } else { reason });
+            }
+        };
+        let age = upstream.stale.map_or(Ok(upstream.age), |label| Err(StaleReason::from_label(label.as_bytes())));
+        if let (Validation::Unchanged(version), Ok(age)) = (validation, age) {
+            state.confirm_scope(self.subject(), (version, started, age));
+        }
+        let checked = Ok(Comparison { validation, max_age: self.max_age, age });
+        state.count(checked);
+        checked
+    }
+
+    async fn call_provider(&self, call: OriginCall) -> (Result<Validation, UpdateError>, UpstreamAge) {
+        let Self { provider, key, scope, .. } = self;
+        let check = match provider.scoped(key).filter(|_| !scope.is_all()) {
+            Some(scoped) => scoped.validate_scope(key, scope),
+            None => provider.validate(key),
+        };
+        let (result, upstream) = call.run(AssertUnwindSafe(check).catch_unwind()).await;
+        let result = result.unwrap_or_else(|_| {
+            error!(%key, "the provider panicked during a validation");
+            Err(UpdateError::Failed("the provider panicked".into()))
+        });
+        (result, upstream)
+    }
+
+    fn record(&self, error: Option<&UpdateError>) {
+        let Self { shared, key, .. } = self;
+        let origins = &shared.routing.origins;
+        match error {
+            // The holder that validates reports it. This one would not notice its end.
+            Some(UpdateError::Denied(_)) if self.is_probe() => return,
+            Some(UpdateError::Unavailable(_)) => {}
+            _ => origins.breaker().end_isolation(&self.subject()),
+        }
+        origins.record(key, error);
+        if matches!(error, Some(UpdateError::NotFound)) {
+            origins.record_deleted(key);
+            shared.ports.refresher.deleted(key.clone());
+        }
+    }
+
+    async fn update_late(&self, checked: Checked) {
+        if let CheckPurpose::Validation(update) = &self.purpose
+            && let Ok(Comparison { validation: Validation::Changed(target), .. }) = checked
+        {
+            update(target).await;
+        }
+    }
+
+    /// Waits until the origin's rate limits allow a check.
+    async fn pace(&self) -> Result<(), StaleReason> {
+        let Self { shared, key, .. } = self;
+        let origins = &shared.routing.origins;
+        if origins.rate_limit(key).is_some() {
+            return Err(StaleReason::RateLimited);
+        }
+        let delay = origins.reserve(key, shared.context.config.validation_wait()).ok_or(StaleReason::RateLimited)?;
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        Ok(())
+    }
+
+    fn is_probe(&self) -> bool {
+        matches!(self.purpose, CheckPurpose::Probe)
+    }
+
+    fn subject(&self) -> Subject {
+        (self.key.clone(), self.scope.clone())
+    }
+
+    fn now(&self) -> Duration {
+        self.shared.context.uptime()
+    }
+}
+
+/// Completes when the running check of `subject` has been unanswered for the validation timeout. Cancel safe.
+pub(super) async fn until_overdue(shared: &Shared, subject: &Subject) {
+    loop {
+        let waited = shared.routing.validations.unanswered_for(subject, shared.context.uptime());
+        let left = shared.context.config.validation_wait().saturating_sub(waited);
+        if left.is_zero() {
+            return;
+        }
+        sleep(left).await;
+    }
+}

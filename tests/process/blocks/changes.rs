@@ -1,0 +1,124 @@
+//! The origin changes a file of which the cluster holds some blocks, or all.
+
+use super::{Answer, Cluster, MIB, Origin, Serve, assert_serves, eventually, request, until_stored, use_small_blocks};
+
+const FILE: &str = "table.parquet";
+const RELOAD: &[(&str, &str)] = &[("cache-control", "no-cache")];
+
+/// Unlike `QUICK`, this sets no refresh, which would give all files a lifetime.
+const DEFAULTS: &str = "profile = 'local'\ndisk_high = 1.0\ndisk_low = 0.999\n";
+
+async fn start(origin: &Origin, nodes: usize, options: &[&str]) -> Cluster {
+    Cluster::start_with(nodes, DEFAULTS, &[&["--files", &origin.url], options].concat(), use_small_blocks).await
+}
+
+async fn read_block(node: &Serve, number: usize) -> Answer {
+    let range = format!("bytes={}-{}", number * MIB, (number + 1) * MIB - 1);
+    request(node, "GET", FILE, &[("range", &range)]).await
+}
+
+#[tokio::test]
+async fn a_partly_held_file_follows_its_origin_at_once() {
+    let origin = Origin::start().await;
+    let cluster = start(&origin, 3, &[]).await;
+    origin.put(FILE, 6 * MIB);
+    for (node, size) in cluster.nodes.iter().zip([7, 8, 9]) {
+        read_block(node, 0).await;
+        origin.put(FILE, size * MIB);
+        let head = request(node, "HEAD", FILE, &[]).await;
+        assert_eq!([head.header("content-length"), head.header("x-datad-split")], [&*(size * MIB).to_string(), ""]);
+        read_block(node, 0).await;
+        until_stored(&cluster, FILE, 1, 2).await;
+        let content = origin.put(FILE, size * MIB);
+        assert!(read_block(node, 0).await.body == content[..MIB], "the held block is outdated");
+    }
+    until_stored(&cluster, FILE, 1, 2).await;
+    let content = origin.put(FILE, 6 * MIB);
+    assert_serves(&cluster.nodes[0], FILE, &content).await;
+}
+
+#[tokio::test]
+async fn a_partly_held_file_is_stale_in_an_outage_and_gone_after_its_deletion() {
+    let origin = Origin::start().await;
+    let cluster = start(&origin, 3, &[]).await;
+    let content = origin.put(FILE, 6 * MIB);
+    read_block(&cluster.nodes[0], 0).await;
+    until_stored(&cluster, FILE, 1, 2).await;
+    origin.set_down(true);
+    for node in &cluster.nodes {
+        let held = read_block(node, 0).await;
+        assert!(held.body == content[..MIB] && held.header("cache-status").contains("stale"), "{:?}", held.headers);
+    }
+    origin.delete(FILE);
+    for node in &cluster.nodes {
+        assert_eq!(request(node, "GET", FILE, &[]).await.status, 404);
+        assert_eq!(request(node, "HEAD", FILE, &[]).await.status, 404);
+        assert_eq!(read_block(node, 3).await.status, 404);
+    }
+}
+
+#[tokio::test]
+async fn a_block_fetch_a_rule_or_a_complete_copy_spares_the_check() {
+    for (options, checks) in [(&[][..], 1), (&["--cache-rule", "* max-age=1h"], 0)] {
+        let origin = Origin::start().await;
+        let cluster = start(&origin, 1, options).await;
+        let node = &cluster.nodes[0];
+        let cost = async |block| {
+            let before = origin.requests();
+            assert_eq!(read_block(node, block).await.status, 206);
+            origin.requests() - before
+        };
+        let content = origin.put(FILE, 6 * MIB);
+        cost(0).await;
+        until_stored(&cluster, FILE, 1, 1).await;
+        assert_eq!([cost(0).await, cost(1).await], [checks, 1]);
+        assert_serves(node, FILE, &content).await;
+        until_stored(&cluster, FILE, 6, 1).await;
+        assert_eq!(cost(0).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_complete_file_becomes_complete_again_after_one_head() {
+    let origin = Origin::start().await;
+    let cluster = start(&origin, 3, &[]).await;
+    // The first version is too small to be split.
+    let mut content = origin.put(FILE, MIB);
+    assert_serves(&cluster.nodes[0], FILE, &content).await;
+    cluster.until_held(FILE, 2).await;
+    for (node, blocks) in cluster.nodes.iter().zip([8, 6, 4]) {
+        content = origin.put(FILE, blocks * MIB);
+        assert_eq!(request(node, "HEAD", FILE, RELOAD).await.header("content-length"), content.len().to_string());
+        until_refilled(&cluster, content.len()).await;
+    }
+    origin.set_down(true);
+    assert_serves(&cluster.nodes[1], FILE, &content).await;
+}
+
+#[tokio::test]
+async fn a_refill_survives_a_crash_and_another_change() {
+    let origin = Origin::start().await;
+    let mut cluster = start(&origin, 1, &[]).await;
+    assert_serves(&cluster.nodes[0], FILE, &origin.put(FILE, 4 * MIB)).await;
+    until_stored(&cluster, FILE, 4, 1).await;
+    origin.put(FILE, 8 * MIB);
+    origin.stall(4 * MIB..8 * MIB);
+    request(&cluster.nodes[0], "HEAD", FILE, RELOAD).await;
+    eventually("the refill runs", || async { origin.ranges(FILE).iter().any(|range| range.start >= 4 * MIB) }).await;
+    cluster.nodes[0].kill9();
+    origin.resume();
+    let content = origin.put(FILE, 6 * MIB);
+    cluster.nodes[0].restart().await;
+    until_refilled(&cluster, content.len()).await;
+    origin.set_down(true);
+    assert_serves(&cluster.nodes[0], FILE, &content).await;
+}
+
+/// Waits until the file has the blocks of its version with this size, and no other key.
+async fn until_refilled(cluster: &Cluster, size: usize) {
+    eventually("the refill has ended", || async {
+        let blocks = super::blocks_of(&cluster.nodes[0], FILE).await;
+        blocks.len() == size / MIB && blocks.iter().all(|block| block.contains(&format!("/{size}.")))
+    })
+    .await;
+}
