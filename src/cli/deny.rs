@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use datad_gossip::{api::DenyRule, syntax::lines};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 
 use super::{
     ask::{Ask, print},
@@ -82,7 +82,13 @@ async fn apply_all(options: &Deny, file: &Path) -> Result<(), Failure> {
         let result = match parse(&line.value()) {
             Ok(target) => {
                 let request = node.request(options.method(), &format!("-/{}", route(&target)), &options.query());
-                node.json(node.send(request).await?).await.map_err(|error| format!("{error:#}"))
+                let response = node.send(request).await?;
+                let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
+                match node.json(response).await {
+                    // All other lines would fail alike.
+                    Err(error) if is_unauthorized => return Err(error.into()),
+                    result => result.map_err(|error| format!("{error:#}")),
+                }
             }
             Err(reason) => Err(reason),
         };

@@ -261,8 +261,25 @@ pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &Validation
         (own, _) if may_be_own_failure(&own) => Box::pin(validate_elsewhere(&failover, own, terms, limit)).await,
         (own, _) => own,
     };
+    let outcome = match outcome {
+        Validated::Stale(reason) if reason != StaleReason::Deleted => {
+            Validated::Stale(standing_refusal(shared, key).await.unwrap_or(reason))
+        }
+        outcome => outcome,
+    };
     stale_warning::record(shared, key, &outcome);
     Ok(outcome)
+}
+
+/// Returns the origin's last answer if that keeps clients from the copy, because an outage must not bring the copy back.
+async fn standing_refusal(shared: &Shared, key: &Key) -> Option<StaleReason> {
+    let origins = &shared.routing.origins;
+    if origins.failed_check(key) == Some(StaleReason::Revoked) && origins.denied_for(key).is_some() {
+        return Some(StaleReason::Revoked);
+    }
+    let is_deleted = origins.deleted().get(key, shared.context.uptime()).is_some();
+    let source = shared.context.provider.as_ref()?.block_source(key).filter(|_| is_deleted)?;
+    source.block_map(key).await.map(|_| StaleReason::Deleted)
 }
 
 /// Returns the result of other nodes if it is better than this node's `own` failure. `limit` is the request timeout.

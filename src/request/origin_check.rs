@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, error, warn};
 
 use crate::{
-    core::router::{RECOVERY_WAIT, StaleReason, Subject},
+    core::router::{StaleReason, Subject, Wait},
     key::Key,
     net::wire::Ensured,
     provider::{
@@ -54,6 +54,7 @@ pub(super) struct OriginCheck {
     pub(super) scope: Scope,
     /// What an upstream tier is told.
     pub(super) max_age: Duration,
+    pub(super) wait: Wait,
     pub(super) purpose: CheckPurpose,
 }
 
@@ -97,19 +98,25 @@ impl OriginCheck {
         }
     }
 
-    /// Asks the origin until it has responded or failed. After a known failure, only an occasional check asks, and hardly waits.
+    /// Asks the origin until it has responded or failed.
+    ///
+    /// After a known failure, a check waits no longer than a healthy origin would take, and only an occasional one continues as a probe.
+    /// The others are skipped, unless their client cannot tell a stale response: it may have pushed to an origin that is just back.
     async fn run(&self) -> Checked {
         let routing = &self.shared.routing;
         let subject = self.subject();
         let has_failed = routing.origins.has_failed(&subject);
-        if has_failed && !routing.origins.admit_probe(&self.key) {
+        let may_continue = !has_failed || routing.origins.admit_probe(&self.key);
+        if !may_continue && (self.wait == Wait::Brief || self.is_probe()) {
             return Err(StaleReason::Unavailable);
         }
         self.pace().await.inspect_err(|reason| routing.validations.count(Err(*reason)))?;
         let responded = CancellationToken::new();
         let failed = CancellationToken::new();
         let mut check = self.clone().watched(has_failed, responded.clone(), failed.clone()).boxed();
-        let given_up = async { if has_failed { sleep(RECOVERY_WAIT).await } else { failed.cancelled().await } };
+        let given_up = async {
+            if has_failed { sleep(routing.origins.recovery_wait(&self.key)).await } else { failed.cancelled().await }
+        };
         routing.validations.begin_check(subject.clone(), self.now(), responded.clone());
         let checked = tokio::select! {
             biased;
@@ -120,8 +127,10 @@ impl OriginCheck {
         if let Some(checked) = checked {
             return checked;
         }
-        let this = self.clone();
-        self.shared.context.spawn(async move { this.update_late(check.await).await });
+        if may_continue {
+            let this = self.clone();
+            self.shared.context.spawn(async move { this.update_late(check.await).await });
+        }
         Err(StaleReason::Unavailable)
     }
 
@@ -201,6 +210,7 @@ impl OriginCheck {
                 return Err(if is_revoked_upstream { StaleReason::Revoked } else { reason });
             }
         };
+        self.shared.routing.origins.record_latency(&self.key, self.now() - started);
         let age = upstream.stale.map_or(Ok(upstream.age), |label| Err(StaleReason::from_label(label.as_bytes())));
         if let (Validation::Unchanged(version), Ok(age)) = (validation, age) {
             state.confirm_scope(self.subject(), (version, started, age));

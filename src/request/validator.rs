@@ -73,7 +73,7 @@ pub(crate) async fn ask_origin_here(shared: &Arc<Shared>, call: AskOrigin) -> Re
     }
     let validator = Validator::new(shared, call.key, call.scope)?;
     validator.require_copy().await?;
-    let check = validator.check(Duration::ZERO, CheckPurpose::Probe);
+    let check = validator.check(Duration::ZERO, call.wait, CheckPurpose::Probe);
     let subject = validator.subject();
     let checked = tokio::select! {
         biased;
@@ -111,7 +111,7 @@ impl Validator {
         }
         let checked = tokio::select! {
             biased;
-            checked = self.join_check(max_age) => checked,
+            checked = self.join_check(max_age, wait) => checked,
             elsewhere = self.give_up(wait, hedge) => {
                 if let Some(validated) = elsewhere {
                     return Ok(validated);
@@ -240,10 +240,10 @@ impl Validator {
     }
 
     /// Joins the next check, and another one if that let an upstream tier respond with a copy that is too old for this request.
-    async fn join_check(&self, max_age: Duration) -> Checked {
+    async fn join_check(&self, max_age: Duration, wait: Wait) -> Checked {
         let this = self.clone();
         let update = Arc::new(move |target| this.clone().update_late(target));
-        let check = self.check(max_age, CheckPurpose::Validation(update));
+        let check = self.check(max_age, wait, CheckPurpose::Validation(update));
         loop {
             let found = check.join().await?;
             if found.max_age <= max_age || !found.age.is_ok_and(|age| age > max_age) {
@@ -252,9 +252,9 @@ impl Validator {
         }
     }
 
-    fn check(&self, max_age: Duration, purpose: CheckPurpose) -> OriginCheck {
+    fn check(&self, max_age: Duration, wait: Wait, purpose: CheckPurpose) -> OriginCheck {
         let Self { shared, provider, key, scope } = self.clone();
-        OriginCheck { shared, provider, key, scope, max_age, purpose }
+        OriginCheck { shared, provider, key, scope, max_age, wait, purpose }
     }
 
     fn update_late(self, target: Option<DataVersion>) -> BoxFuture<'static, ()> {

@@ -165,6 +165,17 @@ impl Origins {
         if self.has_fetch_failed(key) { RECOVERY_WAIT } else { self.context.config.validation_wait() }
     }
 
+    pub(crate) fn record_latency(&self, key: &Key, latency: Duration) {
+        let origin = self.name_of(key);
+        self.breaker().record_latency(self.context.uptime(), &origin, latency);
+    }
+
+    /// See [`CircuitBreaker::recovery_wait`].
+    pub(crate) fn recovery_wait(&self, key: &Key) -> Duration {
+        let origin = self.name_of(key);
+        self.breaker().recovery_wait(self.context.uptime(), &origin)
+    }
+
     /// See [`CircuitBreaker::admit_probe`].
     pub(crate) fn admit_probe(&self, key: &Key) -> bool {
         let origin = self.name_of(key);

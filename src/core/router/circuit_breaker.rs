@@ -18,6 +18,8 @@ use crate::{key::Key, provider::Scope, util::ttl_map::TtlMap};
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// How long a request waits after a known failure, in case the origin is back.
 pub(crate) const RECOVERY_WAIT: Duration = Duration::from_millis(250);
+/// A check of a distant origin gets up to this long instead.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The failed keys at which their origin is down.
 const DOWN_KEYS: usize = 2;
 /// How long a failure counts unless a probe confirms it. It spans the start and the failure of the first periodic probe.
@@ -46,6 +48,8 @@ struct Circuit {
     failed: BTreeSet<Key>,
     open_until: Duration,
     next_probe: Duration,
+    /// How long the last successful check took.
+    latency: Option<Duration>,
 }
 
 impl Default for CircuitBreaker {
@@ -101,6 +105,16 @@ impl CircuitBreaker {
         let circuit = self.circuit(now, origin);
         circuit.last_response = Some((now, key.clone()));
         circuit.failed.clear();
+    }
+
+    pub(crate) fn record_latency(&mut self, now: Duration, origin: &str, latency: Duration) {
+        self.circuit(now, origin).latency = Some(latency);
+    }
+
+    /// Returns how long a check after a failure waits: enough for the origin to answer as it did before, on a new connection.
+    pub(crate) fn recovery_wait(&self, now: Duration, origin: &str) -> Duration {
+        let latency = self.origins.get(&origin.to_owned(), now).and_then(|circuit| circuit.latency);
+        (3 * latency.unwrap_or(RECOVERY_WAIT)).clamp(RECOVERY_WAIT, RECOVERY_WAIT_MAX)
     }
 
     /// Returns the key that has last got a response. A probe of it tells one hanging key from a hanging origin.
@@ -177,6 +191,15 @@ mod tests {
         fail(&mut breaker, NOW, "a");
         fail(&mut breaker, NOW + FAILURE_TTL, "b");
         assert_eq!(failed(&breaker, NOW + FAILURE_TTL), "b");
+    }
+
+    #[test]
+    fn the_wait_for_a_recovery_follows_the_latency_within_bounds() {
+        let mut breaker = CircuitBreaker::default();
+        for (latency, wait) in [(1, 250), (200, 600), (8_000, 1_000)] {
+            breaker.record_latency(NOW, "origin", Duration::from_millis(latency));
+            assert_eq!(breaker.recovery_wait(NOW, "origin").as_millis(), wait);
+        }
     }
 
     #[test]

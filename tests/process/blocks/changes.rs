@@ -55,6 +55,9 @@ async fn a_partly_held_file_is_stale_in_an_outage_and_gone_after_its_deletion() 
         assert_eq!(request(node, "HEAD", FILE, &[]).await.status, 404);
         assert_eq!(read_block(node, 3).await.status, 404);
     }
+    // The mock fails only for the files that it has.
+    origin.put(FILE, MIB);
+    assert_eq!(read_block(&cluster.nodes[0], 0).await.status, 404, "an outage does not bring it back");
 }
 
 #[tokio::test]

@@ -37,6 +37,21 @@ async fn a_listing_waits_for_a_slow_origin() {
 }
 
 #[tokio::test]
+async fn a_listing_is_stale_after_a_hang_until_the_origin_responds() {
+    let upstream = Upstream::start().await;
+    upstream.create(REPO, &[("file", b"first")]).await;
+    let cluster = Cluster::start(1, &QUICK.replace("25s", "60s"), &["--git", &upstream.git_template()]).await;
+    let node = &cluster.nodes[0];
+    node.ask(&["update", REPO, "--wait"]).await.unwrap();
+    upstream.set_delay(Duration::from_secs(600));
+    for _ in 0..2 {
+        assert_eq!(listing(node, REPO).await.header("x-datad-validation"), "unavailable");
+    }
+    upstream.set_delay(Duration::ZERO);
+    eventually("the outage ends", || async { listing(node, REPO).await.header("x-datad-validation") == "fresh" }).await;
+}
+
+#[tokio::test]
 async fn a_pack_has_a_warning_only_while_checks_fail() {
     let lab = Mirrored::start(3, "").await;
     lab.cluster.until_converged().await;
@@ -91,6 +106,10 @@ async fn listings_fail_once_all_holders_stay_denied() {
         let error = ls_remote(url, protocol).await.unwrap_err();
         assert!(error.contains("keeps rejecting this cache's credentials"), "{error}");
     }
+    for forge in &forges {
+        forge.show_strangers(500, &[], "");
+    }
+    assert!(ls_remote(&urls[0], 2).await.is_err(), "an outage does not end the refusal");
     for forge in &forges {
         forge.admit_strangers();
     }
