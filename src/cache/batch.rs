@@ -20,7 +20,7 @@ use tokio::{sync::oneshot, task::coop::unconstrained};
 use super::{
     local::{Loaded, Local},
     messages::{Found, Get, GetMany, into_calls},
-    settings::{Cacheable, Loader},
+    settings::Loader,
 };
 use crate::core::services::Participant;
 
@@ -31,16 +31,16 @@ const ENVELOPE_BYTES: usize = 32;
 
 type Queue<T> = Vec<(Get, oneshot::Sender<T>)>;
 
-pub(super) struct Batch<V>(Mutex<Queues<V>>);
+pub(super) struct Batch(Mutex<Queues>);
 
-struct Queues<V> {
+struct Queues {
     calls: BTreeMap<Participant, Queue<Option<Found>>>,
-    loads: Queue<Loaded<V>>,
+    loads: Queue<Loaded>,
     holds: usize,
 }
 
 /// Delays the loads of a batch, because another key may join them soon.
-pub(super) struct Hold<'a, V>(&'a Batch<V>);
+pub(super) struct Hold<'a>(&'a Batch);
 
 /// Tells whether some miss can proceed, although all of them together have returned `Pending`.
 #[derive(Default)]
@@ -56,30 +56,30 @@ impl Wake for Wakeup {
     }
 }
 
-impl<V> Batch<V> {
+impl Batch {
     pub(super) fn new() -> Self {
         Self(Mutex::new(Queues { calls: BTreeMap::new(), loads: Vec::new(), holds: 0 }))
     }
 
-    pub(super) fn hold(&self) -> Hold<'_, V> {
+    pub(super) fn hold(&self) -> Hold<'_> {
         self.queues().holds += 1;
         Hold(self)
     }
 
-    fn queues(&self) -> MutexGuard<'_, Queues<V>> {
+    fn queues(&self) -> MutexGuard<'_, Queues> {
         self.0.lock().expect("no panic under this lock")
     }
 }
 
-impl<V> Drop for Hold<'_, V> {
+impl Drop for Hold<'_> {
     fn drop(&mut self) {
         self.0.queues().holds -= 1;
     }
 }
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     /// Runs `misses`, and carries out what they queue in `batch`.
-    pub(super) async fn drive(&self, batch: &Batch<V>, misses: impl Future) {
+    pub(super) async fn drive(&self, batch: &Batch, misses: impl Future) {
         // tokio's budget would suspend some keys, which would then miss the batch.
         let mut misses = pin!(unconstrained(misses));
         let mut sent = FuturesUnordered::new();
@@ -101,7 +101,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Empties the queues, and returns their calls and loads.
-    fn flush(&self, batch: &Batch<V>) -> Vec<BoxFuture<'_, ()>> {
+    fn flush(&self, batch: &Batch) -> Vec<BoxFuture<'_, ()>> {
         let mut work = Vec::new();
         let mut queues = batch.queues();
         for (peer, queue) in std::mem::take(&mut queues.calls) {
@@ -116,7 +116,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Sends `get` to `peer`. Returns `None` if there is no reply.
-    pub(super) async fn send_get(&self, peer: &Participant, get: &Get, batch: Option<&Batch<V>>) -> Option<Found> {
+    pub(super) async fn send_get(&self, peer: &Participant, get: &Get, batch: Option<&Batch>) -> Option<Found> {
         if let Some(batch) = batch.filter(|_| self.is_upgraded(peer)) {
             let (sender, reply) = oneshot::channel();
             batch.queues().calls.entry(peer.clone()).or_default().push((get.clone(), sender));
@@ -128,7 +128,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Runs a loader on this node.
-    pub(super) async fn load_here(&self, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+    pub(super) async fn load_here(&self, get: &Get, batch: Option<&Batch>) -> Loaded {
         let Some(batch) = batch.filter(|_| self.loaders.batch.is_some()) else {
             return self.run_loader(&self.loaders.single, std::slice::from_ref(get)).await.remove(0);
         };
@@ -145,7 +145,7 @@ impl<V: Cacheable> Local<V> {
         }
     }
 
-    async fn load_for(&self, loader: &Loader<V>, queue: Queue<Loaded<V>>) {
+    async fn load_for(&self, loader: &Loader, queue: Queue<Loaded>) {
         // A key is here twice if it was invalidated between two mentions.
         let mut by_id = BTreeMap::new();
         for (get, sender) in queue {

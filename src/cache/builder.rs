@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use super::{
+    codec::{Value, erase},
     handle::Cache,
     key::{self, KeyId},
     settings::{Cacheable, LoadContext, Loader, Loaders, Settings},
@@ -16,7 +17,7 @@ use crate::{encoding::value, provider::BoxError};
 #[must_use]
 pub struct CacheBuilder<K, V> {
     settings: Settings,
-    batch: AssertUnwindSafe<Option<Loader<V>>>,
+    batch: AssertUnwindSafe<Option<Loader>>,
     types: PhantomData<fn(K) -> V>,
 }
 
@@ -135,14 +136,18 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
             let started = decode(&keys[0]).map(|(id, key)| (id, load(key, context)));
             async move {
                 let (id, loading) = started?;
-                Ok(vec![(id, loading.await.map_err(Into::into)?)])
+                let value = loading.await.map_err(Into::into)?;
+                Ok(vec![(id, value.map(erase))])
             }
             .boxed()
         };
-        Cache::new(
-            self.settings,
-            Loaders { single: Arc::new(loader), batch: self.batch.0, understands: key::is_understood::<K> },
-        )
+        let loaders = Loaders {
+            single: Arc::new(loader),
+            batch: self.batch.0,
+            understands: key::is_understood::<K>,
+            is_stable: key::is_stable::<K>,
+        };
+        Cache::new(self.settings, loaders)
     }
 }
 
@@ -153,13 +158,13 @@ fn decode<K: Cacheable>(encoded: &Bytes) -> Result<(Bytes, K), BoxError> {
 }
 
 /// Sorts the result of a batch loader by `ids`.
-fn in_order<K: Cacheable, V>(
+fn in_order<K: Cacheable, V: Cacheable>(
     ids: Vec<Bytes>,
     found: impl IntoIterator<Item = (K, V)>,
-) -> Result<Vec<(Bytes, Option<V>)>, BoxError> {
+) -> Result<Vec<(Bytes, Option<Value>)>, BoxError> {
     let mut values = BTreeMap::new();
     for (key, value) in found {
-        values.insert(KeyId::of(&key)?.to_bytes(), value);
+        values.insert(KeyId::of(&key)?.to_bytes(), erase(value));
     }
     Ok(ids.into_iter().map(|id| (id.clone(), values.remove(&id))).collect())
 }

@@ -8,13 +8,15 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::codec::Value;
 use crate::{
     core::services::Reload,
     encoding::{fields::Fields, value::Format},
 };
 
-pub(super) struct Entry<V> {
-    pub(super) value: Option<Arc<V>>,
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub(super) value: Option<Value>,
     pub(super) format: Format,
     pub(super) received: Instant,
     pub(super) age_when_received: Duration,
@@ -38,11 +40,11 @@ pub(super) struct Encoded {
     pub(super) fields: Option<Fields>,
 }
 
-impl<V> Entry<V> {
+impl Entry {
     /// Creates an entry of age zero. An absence is `encoded` as nothing.
-    pub(super) fn new(value: Option<V>, encoded: &[u8], own_ttl: Option<Duration>, default_ttl: Duration) -> Self {
+    pub(super) fn new(value: Option<Value>, encoded: &[u8], own_ttl: Option<Duration>, default_ttl: Duration) -> Self {
         Self {
-            value: value.map(Arc::new),
+            value,
             format: Format::of(encoded).unwrap_or(Format::Cbor),
             received: Instant::now(),
             age_when_received: Duration::ZERO,
@@ -65,11 +67,5 @@ impl<V> Entry<V> {
 
     pub(super) fn into_fallback(self) -> Self {
         Self { is_fallback: true, ..self }
-    }
-}
-
-impl<V> Clone for Entry<V> {
-    fn clone(&self) -> Self {
-        Self { value: self.value.clone(), original: self.original.clone(), reload: self.reload.clone(), ..*self }
     }
 }

@@ -14,7 +14,6 @@ use super::{
     error::CacheError,
     local::{Loaded, Local, Retries, ring_key},
     messages::{Found, Get, Purpose},
-    settings::Cacheable,
 };
 
 /// How often a node may try all its peers for free, to find out whether the database is back for them.
@@ -23,9 +22,9 @@ const FREE_INTERVAL: Duration = Duration::from_millis(500);
 /// A retry in progress.
 struct Running<'a>(&'a Retries);
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     /// Loads a value here or at another node. If that fails, the error is that of this node's loader.
-    pub(super) async fn load(&self, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+    pub(super) async fn load(&self, get: &Get, batch: Option<&Batch>) -> Loaded {
         let config = &self.shared().context.config;
         let began = Instant::now();
         let hedge_delay = config.profile.hedge_after / 3;
@@ -57,7 +56,7 @@ impl<V: Cacheable> Local<V> {
         Ok(entry)
     }
 
-    async fn load_elsewhere(&self, get: &Get, batch: Option<&Batch<V>>) -> Option<Entry<V>> {
+    async fn load_elsewhere(&self, get: &Get, batch: Option<&Batch>) -> Option<Entry> {
         let context = &self.shared().context;
         let group = self.group();
         let key = ring_key(&get.id);

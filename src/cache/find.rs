@@ -11,7 +11,6 @@ use super::{
     error::CacheError,
     local::{Loaded, Local, Stage, ring_key},
     messages::{Found, Get, Peek, Purpose},
-    settings::Cacheable,
     store::Ticket,
 };
 use crate::{core::services::Participant, services::deadlock};
@@ -26,18 +25,18 @@ pub(super) enum Role {
 }
 
 /// Returns whether `entry` is recent enough for `get`.
-pub(super) fn satisfies<V>(entry: &Entry<V>, get: &Get) -> bool {
+pub(super) fn satisfies(entry: &Entry, get: &Get) -> bool {
     let age = entry.age(Instant::now());
     age < entry.ttl && !matches!(get.purpose, Some(Purpose::Refresh(max_age)) if age >= max_age)
 }
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     pub(super) fn find<'a>(
         self: &'a Arc<Self>,
         get: &'a Get,
         role: Role,
-        batch: Option<&'a Batch<V>>,
-    ) -> BoxFuture<'a, Loaded<V>> {
+        batch: Option<&'a Batch>,
+    ) -> BoxFuture<'a, Loaded> {
         match role {
             Role::Caller => self.fetch(get, batch).boxed(),
             Role::Leader if get.purpose == Some(Purpose::Retry) => self.load_here(get, batch).boxed(),
@@ -45,7 +44,7 @@ impl<V: Cacheable> Local<V> {
         }
     }
 
-    async fn fetch(self: &Arc<Self>, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+    async fn fetch(self: &Arc<Self>, get: &Get, batch: Option<&Batch>) -> Loaded {
         if !self.has_lease(Instant::now()) && !self.acquire_lease().boxed().await {
             return self.bypass(get, batch).boxed().await;
         }
@@ -69,7 +68,7 @@ impl<V: Cacheable> Local<V> {
 
     /// Finds a value without the local ones. A running load may predate an invalidation that this node has missed, so
     /// callers share only the next one.
-    async fn bypass(&self, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+    async fn bypass(&self, get: &Get, batch: Option<&Batch>) -> Loaded {
         if let Some(loaded) = self.ask_owners(get, None, batch).await {
             return loaded;
         }
@@ -78,12 +77,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Asks the owners that precede this node, one after the other. Returns `None` if it is this node's turn.
-    async fn ask_owners(
-        &self,
-        get: &Get,
-        ticket: Option<&Ticket<'_, V>>,
-        batch: Option<&Batch<V>>,
-    ) -> Option<Loaded<V>> {
+    async fn ask_owners(&self, get: &Get, ticket: Option<&Ticket<'_>>, batch: Option<&Batch>) -> Option<Loaded> {
         let group = self.group();
         let key = ring_key(&get.id);
         let context = &self.shared().context;
@@ -102,9 +96,9 @@ impl<V: Cacheable> Local<V> {
         &self,
         peer: &Participant,
         get: &Get,
-        ticket: Option<&Ticket<'_, V>>,
-        batch: Option<&Batch<V>>,
-    ) -> Option<Loaded<V>> {
+        ticket: Option<&Ticket<'_>>,
+        batch: Option<&Batch>,
+    ) -> Option<Loaded> {
         let asked = Instant::now();
         match self.send_get(peer, get, batch).await? {
             Found::Failed { node, reason } => Some(Err(CacheError::Loader { node, reason })),
@@ -113,7 +107,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Finds the value on behalf of the cluster, even if the caller is cancelled. A batch already has a task of its own.
-    async fn lead(self: &Arc<Self>, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+    async fn lead(self: &Arc<Self>, get: &Get, batch: Option<&Batch>) -> Loaded {
         if batch.is_some() {
             return self.join_lead(get, batch).await;
         }
@@ -122,13 +116,13 @@ impl<V: Cacheable> Local<V> {
         self.detached(async move { local.join_lead(&get, None).await }.boxed()).await
     }
 
-    async fn join_lead(&self, get: &Get, batch: Option<&Batch<V>>) -> Loaded<V> {
+    async fn join_lead(&self, get: &Get, batch: Option<&Batch>) -> Loaded {
         let ticket = self.store.ticket(&get.id);
         let lead = self.copy_or_load(get, &ticket, batch).boxed();
         self.or_fallback(self.flights.join_running(&(ticket.serial, Stage::Lead), lead).await, get)
     }
 
-    async fn copy_or_load(&self, get: &Get, ticket: &Ticket<'_, V>, batch: Option<&Batch<V>>) -> Loaded<V> {
+    async fn copy_or_load(&self, get: &Get, ticket: &Ticket<'_>, batch: Option<&Batch>) -> Loaded {
         if let Some(entry) = self.recent(get) {
             return Ok(entry);
         }
@@ -146,7 +140,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Looks for a fresh value or a running load at the nodes that may have led before this one.
-    async fn ask_neighbours(&self, get: &Get, ticket: &Ticket<'_, V>, batch: Option<&Batch<V>>) -> Option<Loaded<V>> {
+    async fn ask_neighbours(&self, get: &Get, ticket: &Ticket<'_>, batch: Option<&Batch>) -> Option<Loaded> {
         let mut hold = batch.map(Batch::hold);
         let group = self.group();
         let key = ring_key(&get.id);
@@ -171,11 +165,11 @@ impl<V: Cacheable> Local<V> {
         None
     }
 
-    fn recent(&self, get: &Get) -> Option<Entry<V>> {
+    fn recent(&self, get: &Get) -> Option<Entry> {
         self.store.get(&get.id).filter(|entry| satisfies(entry, get))
     }
 
-    fn or_fallback(&self, loaded: Loaded<V>, get: &Get) -> Loaded<V> {
+    fn or_fallback(&self, loaded: Loaded, get: &Get) -> Loaded {
         loaded.or_else(|error| self.usable(&get.id).map(Entry::into_fallback).ok_or(error))
     }
 

@@ -1,23 +1,17 @@
 //! The application's handle to a cache.
 
-use std::{
-    any::type_name,
-    collections::BTreeSet,
-    fmt,
-    marker::PhantomData,
-    sync::{Arc, Weak},
-};
+use std::{any::type_name, fmt, marker::PhantomData, sync::Arc};
+
+use bytes::Bytes;
 
 use super::{
-    batch::KEYS_MAX,
+    codec::{ValueCodec, downcast},
     error::CacheError,
-    key::{self, ALL_KEYS, KeyId},
-    local::Local,
-    messages::{Get, Purpose},
-    service::{Definition, Registration},
+    key::{ALL_KEYS, KeyId},
     settings::{Cacheable, Loaders, Settings},
+    untyped::{KeyList, UntypedCache},
 };
-use crate::{client::Client, core::services::CacheUsage, encoding::value, runtime::Shared, services::Service};
+use crate::{client::Client, core::services::CacheUsage, encoding::value, services::Service};
 
 /// A read-through cache that all nodes share. Cheap to clone.
 ///
@@ -36,10 +30,8 @@ use crate::{client::Client, core::services::CacheUsage, encoding::value, runtime
 /// Two keys are the same if they serialize alike, so a key must not contain a `HashMap` or `HashSet`. Encoded, a key may
 /// have 16 KiB and a value 16 MiB. See the [guide](crate::guide#a-cache).
 pub struct Cache<K, V> {
-    definition: Arc<Definition<V>>,
-    /// The node to use, if the process has several.
-    node: Option<Weak<Shared>>,
-    key: PhantomData<fn(K)>,
+    untyped: UntypedCache,
+    types: PhantomData<fn(K) -> V>,
 }
 
 impl Client {
@@ -58,8 +50,8 @@ impl Client {
 }
 
 impl<K: Cacheable, V: Cacheable> Cache<K, V> {
-    pub(super) fn new(settings: Settings, loaders: Loaders<V>) -> Self {
-        Self { definition: Arc::new(Definition::new(settings, loaders)), node: None, key: PhantomData }
+    pub(super) fn new(settings: Settings, loaders: Loaders) -> Self {
+        Self { untyped: UntypedCache::new(settings, loaders, ValueCodec::of::<V>()), types: PhantomData }
     }
 
     /// Returns the value of `key`, or `None` if the loader has found none. Cancel safe.
@@ -70,11 +62,12 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
         // A loop of hits would otherwise never yield, and starve the gossip.
         tokio::task::coop::consume_budget().await;
         let id = KeyId::of(key)?;
-        if let Some(value) = self.with_local(|local| local.hit(&id.0))? {
-            return Ok(value);
+        if let Some(value) = self.untyped.hit(&id)? {
+            return Ok(value.map(downcast));
         }
-        let get = self.request(key, &id)?;
-        Box::pin(self.with_local(Arc::clone)?.get(get)).await
+        let key = value::encode(key).map_err(CacheError::Key)?;
+        let value = self.untyped.get(&id, key).await?;
+        Ok(value.map(downcast))
     }
 
     /// Returns the values of `keys`, in their order. For up to 4,096 missing keys, each leader gets one call, and runs the
@@ -83,26 +76,8 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     /// # Errors
     /// The first error of any key; see [`CacheError`]. The other values are cached all the same.
     pub async fn get_many(&self, keys: &[K]) -> Result<Vec<Option<Arc<V>>>, CacheError> {
-        let local = self.with_local(Arc::clone)?;
-        let mut values = Vec::with_capacity(keys.len());
-        let mut places = Vec::new();
-        let mut misses = Vec::new();
-        for (place, key) in keys.iter().enumerate() {
-            tokio::task::coop::consume_budget().await;
-            let id = KeyId::of(key)?;
-            let hit = local.hit(&id.0);
-            if hit.is_none() {
-                places.push(place);
-                misses.push(self.request(key, &id)?);
-            }
-            values.push(hit.flatten());
-        }
-        for (places, misses) in places.chunks(KEYS_MAX).zip(misses.chunks(KEYS_MAX)) {
-            for (place, value) in places.iter().zip(Box::pin(local.get_many(misses)).await) {
-                values[*place] = value?;
-            }
-        }
-        Ok(values)
+        let values = self.untyped.get_many(&keys).await?;
+        Ok(values.into_iter().map(|value| value.map(downcast)).collect())
     }
 
     /// Removes `key` from all nodes. After this returns `Ok`, no `get` at a live member returns a value or an absence
@@ -121,14 +96,8 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     /// # Errors
     /// See [`CacheError`].
     pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), CacheError> {
-        let mut ids = BTreeSet::new();
-        for key in keys {
-            if let Ok(encoded) = value::encode(key) {
-                self.check_stability(&encoded);
-            }
-            ids.insert(KeyId::of(key)?.to_bytes());
-        }
-        self.with_local(Arc::clone)?.invalidate(ids.into_iter().collect()).await
+        let ids = self.untyped.ids(&keys)?;
+        self.untyped.invalidate(ids).await
     }
 
     /// Like [`Cache::invalidate`], for every key.
@@ -136,61 +105,49 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     /// # Errors
     /// See [`CacheError`]. It is [unsupported](CacheError::Unsupported) while a live member of release 0.4.0 has the cache.
     pub async fn invalidate_all(&self) -> Result<(), CacheError> {
-        self.with_local(Arc::clone)?.invalidate(vec![ALL_KEYS]).await
+        self.untyped.invalidate(vec![ALL_KEYS]).await
     }
 
     /// Returns a handle that uses the node of `client`. This matters only if a process gives one cache to several
     /// nodes, as tests do. Other handles use the first of them that is running, or in the simulator that of the calling machine.
     #[must_use]
     pub fn at(&self, client: &Client) -> Self {
-        Self { node: Some(Arc::downgrade(client.shared())), ..self.clone() }
+        Self { untyped: self.untyped.at(client), types: PhantomData }
     }
 
     /// Returns what the node holds and has counted, which is nothing unless it is running.
     #[must_use]
     pub fn usage(&self) -> CacheUsage {
-        self.with_local(|local| local.usage()).unwrap_or_default()
+        self.untyped.usage()
     }
 
     pub(crate) fn service(&self) -> Box<dyn Service> {
-        Box::new(Registration::new(self.definition.clone(), Arc::new(self.clone())))
+        self.untyped.service(Arc::new(self.clone()))
+    }
+}
+
+impl<K: Cacheable> KeyList for &[K] {
+    fn count(&self) -> usize {
+        self.len()
     }
 
-    fn request(&self, key: &K, id: &KeyId) -> Result<Get, CacheError> {
-        let key = value::encode(key).map_err(CacheError::Key)?;
-        self.check_stability(&key);
-        Ok(Get { id: id.to_bytes(), key, purpose: Some(Purpose::Read) })
+    fn id(&self, place: usize) -> Result<KeyId, CacheError> {
+        KeyId::of(&self[place])
     }
 
-    fn check_stability(&self, encoded: &[u8]) {
-        let warning = &self.definition.unstable_key_warning;
-        if !warning.is_completed() && !key::is_stable::<K>(encoded) {
-            let cache = &self.definition.settings.name;
-            warning.call_once(|| {
-tracing::warn!(cache, "a key does not serialize alike each time, so invalidations can miss it; use no HashMap or HashSet in it");
-});
-        }
-    }
-
-    fn with_local<T>(&self, read: impl FnOnce(&Arc<Local<V>>) -> T) -> Result<T, CacheError> {
-        let is_chosen = |local: &&Arc<Local<V>>| match &self.node {
-            _ if !local.shared().context.is_running() => false,
-            Some(node) => node.as_ptr() == Arc::as_ptr(local.shared()),
-            None => local.shared().context.world.is_current(),
-        };
-        let found = self.definition.nodes.load().iter().find(is_chosen).map(read);
-        found.ok_or_else(|| CacheError::NotRunning(self.definition.settings.name.clone()))
+    fn encode(&self, place: usize) -> Result<Bytes, String> {
+        value::encode(&self[place])
     }
 }
 
 impl<K, V> Clone for Cache<K, V> {
     fn clone(&self) -> Self {
-        Self { definition: self.definition.clone(), node: self.node.clone(), key: PhantomData }
+        Self { untyped: self.untyped.clone(), types: PhantomData }
     }
 }
 
 impl<K, V> fmt::Debug for Cache<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Cache").field(&self.definition.settings).finish()
+        f.debug_tuple("Cache").field(self.untyped.settings()).finish()
     }
 }

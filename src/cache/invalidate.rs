@@ -24,7 +24,6 @@ use super::{
     key::ALL_KEYS,
     local::Local,
     messages::{CALL_BYTES_MAX, Invalidate, Round, into_calls},
-    settings::Cacheable,
 };
 use crate::{
     core::{
@@ -37,7 +36,7 @@ use crate::{
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     pub(super) async fn invalidate(self: Arc<Self>, ids: Vec<Bytes>) -> Result<(), CacheError> {
         let local = self.clone();
         let work = async move {

@@ -13,7 +13,6 @@ use tracing::info;
 use super::{
     local::{Lease, Local, Standing},
     messages::Compare,
-    settings::Cacheable,
 };
 use crate::{
     core::{
@@ -27,7 +26,7 @@ use crate::{
 /// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
 const DOUBT_TIMEOUTS: u32 = 2;
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     pub(super) fn has_lease(&self, now: Instant) -> bool {
         let is_valid = |lease: &Lease| now < lease.until && Arc::ptr_eq(&lease.view, &self.shared().lookup.view.load());
         self.lease.load().as_deref().is_some_and(is_valid)

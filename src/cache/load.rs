@@ -7,22 +7,22 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::{
+    codec::Value,
     entry::Entry,
     error::CacheError,
     local::{Loaded, Local},
     messages::Get,
-    settings::{Cacheable, LoadContext, Loader},
+    settings::{LoadContext, Loader},
     slots,
 };
 use crate::{
     client::Client,
-    encoding::value,
     services::{deadlock::Task, isolated},
 };
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     /// Calls `loader` once, and returns a result for each of `gets`.
-    pub(super) async fn run_loader(&self, loader: &Loader<V>, gets: &[Get]) -> Vec<Loaded<V>> {
+    pub(super) async fn run_loader(&self, loader: &Loader, gets: &[Get]) -> Vec<Loaded> {
         let shared = self.shared();
         let request_timeout = shared.context.config.request_patience;
         let Ok(slot) = timeout(request_timeout, self.slots.acquire()).await else {
@@ -48,8 +48,8 @@ impl<V: Cacheable> Local<V> {
         results
     }
 
-    fn entry_of(&self, value: Option<V>, own_ttl: Option<Duration>) -> Loaded<V> {
-        let encoded = value.as_ref().map(value::encode).transpose();
+    fn entry_of(&self, value: Option<Value>, own_ttl: Option<Duration>) -> Loaded {
+        let encoded = value.as_ref().map(self.codec.encode).transpose();
         let encoded = encoded.map_err(|error| self.failure(format!("the value cannot be encoded: {error}")))?;
         let default_ttl = self.settings.ttl_of(value.as_ref());
         Ok(Entry::new(value, &encoded.unwrap_or_default(), own_ttl, default_ttl))

@@ -18,9 +18,10 @@ use tokio::{
 use tracing::debug;
 
 use super::{
+    codec::ValueCodec,
     entry::Entry,
     error::CacheError,
-    settings::{Cacheable, Loaders, Settings},
+    settings::{Loaders, Settings},
     slots::Slots,
     store::Store,
 };
@@ -40,21 +41,22 @@ use crate::{
     util::single_flight::SingleFlight,
 };
 
-pub(super) type Loaded<V> = Result<Entry<V>, CacheError>;
+pub(super) type Loaded = Result<Entry, CacheError>;
 
-pub(super) struct Local<V> {
+pub(super) struct Local {
     pub(super) home: Home,
     pub(super) settings: Settings,
-    pub(super) loaders: Loaders<V>,
+    pub(super) loaders: Loaders,
+    pub(super) codec: ValueCodec,
     pub(super) slots: Slots,
     pub(super) retries: Retries,
     pub(super) counts: Counts,
     /// When this node has last warned that it invalidates alone.
     pub(super) warned_alone: Mutex<Option<Instant>>,
     id: ServiceId,
-    pub(super) store: Store<V>,
+    pub(super) store: Store,
     /// The misses in progress, by the serial of their ticket.
-    pub(super) flights: SingleFlight<(u64, Stage), Loaded<V>>,
+    pub(super) flights: SingleFlight<(u64, Stage), Loaded>,
     pub(super) lease: ArcSwapOption<Lease>,
     pub(super) standing: Mutex<Standing>,
     group: CurrentGroup,
@@ -110,11 +112,11 @@ pub(super) struct Standing {
     pub(super) in_doubt_since: Option<Instant>,
 }
 
-impl<V: Cacheable> Local<V> {
-    pub(super) fn new(home: Home, settings: Settings, loaders: Loaders<V>) -> Self {
+impl Local {
+    pub(super) fn new(home: Home, settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
         let standing = Standing { coherence: Coherence::default(), checked: Instant::now(), in_doubt_since: None };
         Self {
-            store: Store::new(settings.max_bytes, home.shared.context.rng().random()),
+            store: Store::new(settings.max_bytes, codec.size_bytes, home.shared.context.rng().random()),
             group: CurrentGroup::new(&home.shared, settings.id()),
             flights: SingleFlight::default(),
             lease: ArcSwapOption::empty(),
@@ -134,6 +136,7 @@ impl<V: Cacheable> Local<V> {
             home,
             settings,
             loaders,
+            codec,
         }
     }
 
@@ -158,11 +161,11 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Returns whether `entry` may be served if the loader fails.
-    pub(super) fn is_usable(&self, entry: &Entry<V>) -> bool {
+    pub(super) fn is_usable(&self, entry: &Entry) -> bool {
         entry.age(Instant::now()) < entry.ttl.saturating_add(self.settings.stale_if_error)
     }
 
-    pub(super) fn usable(&self, id: &[u8]) -> Option<Entry<V>> {
+    pub(super) fn usable(&self, id: &[u8]) -> Option<Entry> {
         self.store.get(id).filter(|entry| self.is_usable(entry))
     }
 

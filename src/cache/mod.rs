@@ -10,6 +10,7 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `handle`, `builder`, `settings`, `error` | the public API |
+//! | `untyped`, `codec` | hide the types of keys and values from all that follows |
 //! | `messages` | the calls between nodes |
 //! | `store` | one node's values, and who may add to them |
 //! | `local` | a cache on a running node |
@@ -27,6 +28,7 @@
 
 mod batch;
 mod builder;
+mod codec;
 mod entry;
 mod error;
 mod failover;
@@ -45,6 +47,7 @@ mod settings;
 mod slots;
 mod store;
 mod transfer;
+mod untyped;
 
 pub use self::{
     builder::CacheBuilder,

@@ -17,12 +17,12 @@ use tokio::{
 
 use super::{
     batch::Batch,
+    codec::Value,
     entry::Entry,
     error::CacheError,
     find::{Role, satisfies},
     local::{Loaded, Local, Stage},
     messages::{Found, Get, GetMany, Peek, Purpose},
-    settings::Cacheable,
     slots,
     transfer::Arrival,
 };
@@ -36,10 +36,10 @@ use crate::{
 /// The size of a [`Found`] beside its value, fields or error.
 const ENVELOPE_BYTES: usize = 160;
 
-type Value<V> = Result<Option<Arc<V>>, CacheError>;
+type ReadResult = Result<Option<Value>, CacheError>;
 
-enum Plan<V> {
-    Serve(Entry<V>),
+enum Plan {
+    Serve(Entry),
     Find(Search),
 }
 
@@ -51,9 +51,9 @@ struct Search {
     reload: Option<Arc<Mutex<Reload>>>,
 }
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     /// Returns the local value or absence, if it is fresh and no refresh has to start.
-    pub(super) fn hit(&self, id: &[u8]) -> Option<Option<Arc<V>>> {
+    pub(super) fn hit(&self, id: &[u8]) -> Option<Option<Value>> {
         let now = Instant::now();
         if !self.has_lease(now) {
             return None;
@@ -68,7 +68,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Handles the application's read that is no plain hit.
-    pub(super) async fn get(self: Arc<Self>, get: Get) -> Value<V> {
+    pub(super) async fn get(self: Arc<Self>, get: Get) -> ReadResult {
         let read = async {
             let has_lease = self.acquire_lease().await;
             self.read(&get, Role::Caller, has_lease).await
@@ -76,7 +76,7 @@ impl<V: Cacheable> Local<V> {
         self.deliver(&get, read.boxed()).await
     }
 
-    pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<Value<V>> {
+    pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<ReadResult> {
         let has_lease = self.acquire_lease().await;
         let reads = self.read_many(gets, Role::Caller, has_lease);
         let deliveries: Vec<_> = gets.iter().zip(reads).map(|(get, read)| self.deliver(get, read)).collect();
@@ -84,7 +84,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Waits for a read within the request timeout, unless it is part of a deadlock.
-    async fn deliver(&self, get: &Get, read: BoxFuture<'_, Loaded<V>>) -> Value<V> {
+    async fn deliver(&self, get: &Get, read: BoxFuture<'_, Loaded>) -> ReadResult {
         let context = &self.shared().context;
         let loader = || {
             let task = self.task_id(&get.id);
@@ -105,7 +105,7 @@ impl<V: Cacheable> Local<V> {
         Ok(entry.value)
     }
 
-    async fn read(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Loaded<V> {
+    async fn read(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Loaded {
         match self.plan(get, role, has_lease) {
             Plan::Serve(entry) => Ok(entry),
             Plan::Find(Search { stale_after: None, .. }) => self.find(get, role, None).await,
@@ -121,7 +121,7 @@ impl<V: Cacheable> Local<V> {
         gets: impl IntoIterator<Item = &'a Get>,
         role: Role,
         has_lease: bool,
-    ) -> Vec<BoxFuture<'a, Loaded<V>>> {
+    ) -> Vec<BoxFuture<'a, Loaded>> {
         let mut reads = Vec::new();
         let mut searches = Vec::new();
         let batch = Arc::new(Batch::new());
@@ -140,7 +140,7 @@ impl<V: Cacheable> Local<V> {
         reads
     }
 
-    fn plan(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Plan<V> {
+    fn plan(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Plan {
         let may_use_store = has_lease && get.purpose != Some(Purpose::Retry);
         let held = if may_use_store { self.usable(&get.id) } else { None };
         let is_hit = held.as_ref().is_some_and(|entry| satisfies(entry, get));
@@ -168,7 +168,7 @@ impl<V: Cacheable> Local<V> {
         }
     }
 
-    fn refresh_if_due(self: &Arc<Self>, get: &Get, entry: &Entry<V>) {
+    fn refresh_if_due(self: &Arc<Self>, get: &Get, entry: &Entry) {
         let max_age = self.settings.refresh_after;
         if entry.age(Instant::now()) >= max_age
             && let Some((ReloadStep::Start, reload)) = self.begin_reload(get)
@@ -178,7 +178,7 @@ impl<V: Cacheable> Local<V> {
         }
     }
 
-    fn may_reload(&self, entry: &Entry<V>) -> bool {
+    fn may_reload(&self, entry: &Entry) -> bool {
         entry.reload.as_ref().is_none_or(|reload| lock(reload).may_start(self.shared().context.uptime()))
     }
 
@@ -193,7 +193,7 @@ impl<V: Cacheable> Local<V> {
         get: Get,
         role: Role,
         reload: Option<Arc<Mutex<Reload>>>,
-    ) -> oneshot::Receiver<Loaded<V>> {
+    ) -> oneshot::Receiver<Loaded> {
         let (sender, result) = oneshot::channel();
         self.shared().context.spawn(self.clone().search(get, role, reload, None, sender));
         result
@@ -205,8 +205,8 @@ impl<V: Cacheable> Local<V> {
         get: Get,
         role: Role,
         reload: Option<Arc<Mutex<Reload>>>,
-        batch: Option<Arc<Batch<V>>>,
-        reader: oneshot::Sender<Loaded<V>>,
+        batch: Option<Arc<Batch>>,
+        reader: oneshot::Sender<Loaded>,
     ) {
         let loaded = self.find(&get, role, batch.as_deref()).await;
         if let Some(reload) = reload {
@@ -216,7 +216,7 @@ impl<V: Cacheable> Local<V> {
     }
 
     /// Waits for the result of a search, or for the time at which a stale value will do.
-    async fn wait(&self, get: &Get, stale_after: Option<Duration>, result: oneshot::Receiver<Loaded<V>>) -> Loaded<V> {
+    async fn wait(&self, get: &Get, stale_after: Option<Duration>, result: oneshot::Receiver<Loaded>) -> Loaded {
         let stale = async {
             tokio::time::sleep(stale_after?).await;
             self.acquire_lease().await;
@@ -230,7 +230,7 @@ impl<V: Cacheable> Local<V> {
         }
     }
 
-    fn fallback(&self, get: &Get) -> Option<Entry<V>> {
+    fn fallback(&self, get: &Get) -> Option<Entry> {
         if self.has_lease(Instant::now()) { self.usable(&get.id).map(Entry::into_fallback) } else { None }
     }
 
@@ -269,7 +269,7 @@ impl<V: Cacheable> Local<V> {
     async fn admit(&self, reads_details: bool) -> Option<Arrival> {
         let at = Instant::now();
         let has_lease = self.has_lease(at) || self.acquire_lease().boxed().await;
-        has_lease.then(|| Arrival { at, group: self.group().digest, reads_details })
+        has_lease.then(|| Arrival { at, group: self.group().digest, reads_details, codec: self.codec })
     }
 }
 

@@ -11,7 +11,6 @@ use tokio::time::{Instant, timeout};
 use super::{
     local::{Local, ring_key},
     messages::{Peek, Replicate},
-    settings::Cacheable,
 };
 use crate::{
     core::{
@@ -24,7 +23,7 @@ use crate::{
 /// The most values that a node repairs at once.
 const CONCURRENT_REPAIRS: usize = 16;
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     /// Has the other owners copy the value of `id`, and waits up to `limit` for them.
     pub(super) async fn replicate(&self, id: &Bytes, limit: Duration) {
         let group = self.group();

@@ -8,8 +8,9 @@ use std::{
 use arc_swap::ArcSwap;
 
 use super::{
+    codec::ValueCodec,
     local::Local,
-    settings::{Cacheable, Loaders, Settings},
+    settings::{Loaders, Settings},
 };
 use crate::{
     core::membership::ServiceId,
@@ -22,34 +23,35 @@ use crate::{
 };
 
 /// What all handles of a cache share.
-pub(super) struct Definition<V> {
+pub(super) struct Definition {
     pub(super) settings: Settings,
     /// The cache on each node of this process that has it.
-    pub(super) nodes: ArcSwap<Vec<Arc<Local<V>>>>,
+    pub(super) nodes: ArcSwap<Vec<Arc<Local>>>,
     pub(super) unstable_key_warning: Once,
-    loaders: Loaders<V>,
+    pub(super) loaders: Loaders,
+    codec: ValueCodec,
 }
 
-impl<V> Definition<V> {
-    pub(super) fn new(settings: Settings, loaders: Loaders<V>) -> Self {
-        Self { settings, nodes: ArcSwap::default(), loaders, unstable_key_warning: Once::new() }
+impl Definition {
+    pub(super) fn new(settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
+        Self { settings, nodes: ArcSwap::default(), loaders, codec, unstable_key_warning: Once::new() }
     }
 }
 
 /// Connects a cache to one node. Dropping it frees that node's values.
-pub(super) struct Registration<V> {
-    definition: Arc<Definition<V>>,
-    link: Link<Local<V>>,
+pub(super) struct Registration {
+    definition: Arc<Definition>,
+    link: Link<Local>,
     handle: Arc<dyn Any + Send + Sync>,
 }
 
-impl<V> Registration<V> {
-    pub(super) fn new(definition: Arc<Definition<V>>, handle: Arc<dyn Any + Send + Sync>) -> Self {
+impl Registration {
+    pub(super) fn new(definition: Arc<Definition>, handle: Arc<dyn Any + Send + Sync>) -> Self {
         Self { definition, handle, link: Link::default() }
     }
 }
 
-impl<V: Cacheable> Service for Registration<V> {
+impl Service for Registration {
     fn id(&self) -> ServiceId {
         self.definition.settings.id()
     }
@@ -67,7 +69,8 @@ impl<V: Cacheable> Service for Registration<V> {
 
     fn start(self: Box<Self>, home: Home) {
         let context = home.shared.context.clone();
-        let local = Arc::new(Local::new(home, self.definition.settings.clone(), self.definition.loaders.clone()));
+        let Definition { settings, loaders, codec, .. } = &*self.definition;
+        let local = Arc::new(Local::new(home, settings.clone(), loaders.clone(), *codec));
         let _ = self.link.set(Arc::downgrade(&local));
         self.definition.nodes.rcu(|nodes| nodes.iter().chain([&local]).cloned().collect::<Vec<_>>());
         let measured = Arc::downgrade(&local);
@@ -82,13 +85,13 @@ impl<V: Cacheable> Service for Registration<V> {
     }
 }
 
-impl<V> Drop for Registration<V> {
+impl Drop for Registration {
     fn drop(&mut self) {
         let Some(own) = self.link.get() else { return };
         if let Some(local) = own.upgrade() {
             local.home.shared.context.services.caches().remove(&local.settings.id());
         }
-        let is_other = |local: &&Arc<Local<V>>| Arc::as_ptr(local) != own.as_ptr();
+        let is_other = |local: &&Arc<Local>| Arc::as_ptr(local) != own.as_ptr();
         self.definition.nodes.rcu(|nodes| nodes.iter().filter(is_other).cloned().collect::<Vec<_>>());
     }
 }

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::key::{ALL_KEYS, KeyId};
+use super::{
+    codec::Value,
+    key::{ALL_KEYS, KeyId},
+};
 use crate::{client::Client, core::membership::ServiceId, provider::BoxError};
 
 /// The bounds on the keys and values of a [`Cache`](crate::Cache). Every owned serde type has them.
@@ -60,21 +63,18 @@ impl LoadContext {
 }
 
 /// Loads the values of encoded keys, in their order. The id of each is that of this node's key type.
-pub(super) type Loader<V> =
-    Arc<dyn Fn(Vec<Bytes>, LoadContext) -> BoxFuture<'static, Result<Vec<(Bytes, Option<V>)>, BoxError>> + Send + Sync>;
+pub(super) type Loader = Arc<
+    dyn Fn(Vec<Bytes>, LoadContext) -> BoxFuture<'static, Result<Vec<(Bytes, Option<Value>)>, BoxError>> + Send + Sync,
+>;
 
 /// All that depends on the type of the keys.
-pub(super) struct Loaders<V> {
+#[derive(Clone)]
+pub(super) struct Loaders {
     /// Takes exactly one key.
-    pub(super) single: Loader<V>,
-    pub(super) batch: Option<Loader<V>>,
+    pub(super) single: Loader,
+    pub(super) batch: Option<Loader>,
     pub(super) understands: fn(&[u8]) -> bool,
-}
-
-impl<V> Clone for Loaders<V> {
-    fn clone(&self) -> Self {
-        Self { single: self.single.clone(), batch: self.batch.clone(), understands: self.understands }
-    }
+    pub(super) is_stable: fn(&[u8]) -> bool,
 }
 
 /// See the methods of [`CacheBuilder`](crate::CacheBuilder).
@@ -93,7 +93,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn ttl_of<V>(&self, value: Option<&V>) -> Duration {
+    pub(super) fn ttl_of(&self, value: Option<&Value>) -> Duration {
         self.absence_ttl.filter(|_| value.is_none()).unwrap_or(self.ttl)
     }
 

@@ -27,12 +27,15 @@ const SHARD_BYTES_MIN: u64 = 2 * value::BYTES_MAX as u64;
 const SHARDS_MAX: u64 = 64;
 
 #[derive(Clone)]
-struct ByBytes;
+struct ByBytes {
+    /// The size of the values' type.
+    value_bytes: usize,
+}
 
-impl<V> Weighter<Bytes, Entry<V>> for ByBytes {
-    fn weight(&self, id: &Bytes, entry: &Entry<V>) -> u64 {
+impl Weighter<Bytes, Entry> for ByBytes {
+    fn weight(&self, id: &Bytes, entry: &Entry) -> u64 {
         let copies = 1 + usize::from(entry.original.is_some());
-        (id.len() + copies * entry.encoded_bytes as usize + size_of::<V>() + ENTRY_BYTES) as u64
+        (id.len() + copies * entry.encoded_bytes as usize + self.value_bytes + ENTRY_BYTES) as u64
     }
 }
 
@@ -40,20 +43,20 @@ impl<V> Weighter<Bytes, Entry<V>> for ByBytes {
 #[derive(Clone)]
 struct Displaced;
 
-impl<V> Lifecycle<Bytes, Entry<V>> for Displaced {
+impl Lifecycle<Bytes, Entry> for Displaced {
     type RequestState = u64;
 
     fn begin_request(&self) -> u64 {
         0
     }
 
-    fn on_evict(&self, count: &mut u64, _: Bytes, _: Entry<V>) {
+    fn on_evict(&self, count: &mut u64, _: Bytes, _: Entry) {
         *count += 1;
     }
 }
 
-pub(super) struct Store<V> {
-    entries: quick_cache::sync::Cache<Bytes, Entry<V>, ByBytes, FixedState, Displaced>,
+pub(super) struct Store {
+    entries: quick_cache::sync::Cache<Bytes, Entry, ByBytes, FixedState, Displaced>,
     /// Locked for every change of `entries`, but not for reads.
     writers: Mutex<Writers>,
 }
@@ -84,30 +87,30 @@ impl Writers {
 }
 
 /// The right to insert a key's value, until the key is invalidated.
-pub(super) struct Ticket<'a, V> {
-    store: &'a Store<V>,
+pub(super) struct Ticket<'a> {
+    store: &'a Store,
     id: Bytes,
     /// Shared by all holders that no invalidation separates, so they can share a result too.
     pub(super) serial: u64,
 }
 
-impl<V> Store<V> {
-    pub(super) fn new(max_bytes: u64, seed: u64) -> Self {
+impl Store {
+    pub(super) fn new(max_bytes: u64, value_bytes: usize, seed: u64) -> Self {
         let shards = 1 << (max_bytes / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX).ilog2();
         let expected = (max_bytes >> 10).clamp(32, 1 << 20) as usize;
         let options =
             OptionsBuilder::new().shards(shards).weight_capacity(max_bytes).estimated_items_capacity(expected).build();
         let options = options.expect("all required options are set");
         let hasher = FixedState::with_seed(seed);
-        let entries = quick_cache::sync::Cache::with_options(options, ByBytes, hasher, Displaced);
+        let entries = quick_cache::sync::Cache::with_options(options, ByBytes { value_bytes }, hasher, Displaced);
         Self { entries, writers: Mutex::default() }
     }
 
-    pub(super) fn get(&self, id: &[u8]) -> Option<Entry<V>> {
+    pub(super) fn get(&self, id: &[u8]) -> Option<Entry> {
         self.entries.get(id)
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, Entry<V>)> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, Entry)> {
         self.entries.iter()
     }
 
@@ -131,7 +134,7 @@ impl<V> Store<V> {
         entry.reload
     }
 
-    pub(super) fn ticket(&self, id: &Bytes) -> Ticket<'_, V> {
+    pub(super) fn ticket(&self, id: &Bytes) -> Ticket<'_> {
         let writers = &mut *self.writers();
         writers.serial += 1;
         let (serial, holders) = writers.tickets.entry(id.clone()).or_insert((writers.serial, 0));
@@ -179,9 +182,9 @@ impl<V> Store<V> {
     }
 }
 
-impl<V> Ticket<'_, V> {
+impl Ticket<'_> {
     /// Stores `entry`, unless the key has been invalidated or has a newer one.
-    pub(super) fn insert(&self, entry: &Entry<V>) {
+    pub(super) fn insert(&self, entry: &Entry) {
         let mut writers = self.store.writers();
         let id = &self.id;
         let now = Instant::now();
@@ -198,7 +201,7 @@ impl<V> Ticket<'_, V> {
     }
 }
 
-impl<V> Drop for Ticket<'_, V> {
+impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut writers = self.store.writers();
         if let Some((_, holders)) = writers.tickets.get_mut(&self.id).filter(|(serial, _)| *serial == self.serial) {
@@ -216,7 +219,7 @@ mod tests {
 
     #[test]
     fn only_a_ticket_from_after_an_invalidation_inserts_and_nothing_remains() {
-        let store = Store::<u8>::new(1 << 20, 0);
+        let store = Store::new(1 << 20, 1, 0);
         let id = Bytes::from("k");
         let entry = Entry::new(None, &[], None, std::time::Duration::MAX);
         let before = store.ticket(&id);
@@ -239,7 +242,7 @@ mod tests {
 
     #[test]
     fn an_invalidation_whose_block_has_expired_does_not_count() {
-        let store = Store::<u8>::new(0, 0);
+        let store = Store::new(0, 1, 0);
         store.block("k".into(), 7, Instant::now());
         store.expire_blocks(Instant::now());
         assert!(!store.unblock("k".into(), 7));

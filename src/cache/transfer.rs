@@ -11,17 +11,14 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{
+    codec::{Value, ValueCodec},
     entry::{Encoded, Entry},
     error::CacheError,
     local::{Loaded, Local},
     messages::{Details, Found},
-    settings::Cacheable,
     store::Ticket,
 };
-use crate::encoding::{
-    fields::Fields,
-    value::{self, Format},
-};
+use crate::encoding::value::{self, Format};
 
 /// What a node has noted when a call arrived.
 #[derive(Clone, Copy)]
@@ -29,10 +26,11 @@ pub(super) struct Arrival {
     pub(super) at: Instant,
     pub(super) group: u64,
     pub(super) reads_details: bool,
+    pub(super) codec: ValueCodec,
 }
 
 impl Arrival {
-    pub(super) fn reply<V: Cacheable>(self, loaded: Loaded<V>) -> Found {
+    pub(super) fn reply(self, loaded: Loaded) -> Found {
         match loaded {
             // Release 0.4.0 would keep it for the cache's own lifetime.
             Ok(entry) if entry.has_own_ttl && !self.reads_details => Found::Nothing,
@@ -42,11 +40,12 @@ impl Arrival {
         }
     }
 
-    fn export<V: Cacheable>(self, entry: &Entry<V>) -> Option<Found> {
-        let encoded = match (entry.original.as_deref(), entry.value.as_deref()) {
+    fn export(self, entry: &Entry) -> Option<Found> {
+        let encoded = match (entry.original.as_deref(), &entry.value) {
             (Some(original), _) => Some(original.clone()),
             (None, Some(value)) => {
-                Some(Encoded { bytes: entry.format.encode(value).ok()?, fields: Some(Fields::of(value)) })
+                let bytes = (self.codec.encode_in)(entry.format, value).ok()?;
+                Some(Encoded { bytes, fields: Some((self.codec.fields)(value)) })
             }
             (None, None) => None,
         };
@@ -67,13 +66,13 @@ impl Arrival {
     }
 }
 
-impl<V: Cacheable> Local<V> {
+impl Local {
     /// Decodes the entry that a peer was `asked` for. It is stored only if the peer sees the same group: otherwise it may not have
     /// met a member that knows of an invalidation.
-    pub(super) fn accept(&self, found: Found, asked: Instant, ticket: Option<&Ticket<'_, V>>) -> Option<Entry<V>> {
+    pub(super) fn accept(&self, found: Found, asked: Instant, ticket: Option<&Ticket<'_>>) -> Option<Entry> {
         let Found::Entry { value: bytes, age, group, details } = found else { return None };
         let Details { fields, ttl, is_fallback, took_us } = details.unwrap_or_default();
-        let decoded = bytes.clone().map(|bytes| decode::<V>(Encoded { bytes, fields })).transpose();
+        let decoded = bytes.clone().map(|bytes| decode(&self.codec, Encoded { bytes, fields })).transpose();
         let decoded = decoded.inspect_err(|error| debug!(cache = self.settings.name, error, "a peer has another type"));
         let (value, original) = decoded.ok()?.unzip();
         let in_transit = took_us.map(|took| asked.elapsed().saturating_sub(Duration::from_micros(took)));
@@ -91,16 +90,17 @@ impl<V: Cacheable> Local<V> {
     }
 }
 
-/// Returns the value, and its encoding if `V` cannot reproduce that.
-fn decode<V: Cacheable>(encoded: Encoded) -> Result<(V, Option<Encoded>), String> {
-    let value: V = value::decode(&encoded.bytes)?;
+/// Returns the value, and its encoding if this node's type cannot reproduce that.
+fn decode(codec: &ValueCodec, encoded: Encoded) -> Result<(Value, Option<Encoded>), String> {
+    let value = (codec.decode)(&encoded.bytes)?;
     let (is_complete, is_same) = match &encoded.fields {
         Some(theirs) => {
-            let ours = Fields::of(&value);
+            let ours = (codec.fields)(&value);
             (theirs.include(&ours), *theirs == ours)
         }
         None => {
-            let ours = Format::of(&encoded.bytes).unwrap_or(Format::Cbor).encode(&value)?;
+            let format = Format::of(&encoded.bytes).unwrap_or(Format::Cbor);
+            let ours = (codec.encode_in)(format, &value)?;
             (value::contains(&encoded.bytes, &ours), ours == encoded.bytes)
         }
     };
