@@ -13,7 +13,7 @@ use crate::{
     core::membership::Capability,
     encoding::message::{self, Accepted},
     key::{Key, NodeName},
-    provider::{Body, CBOR, CLIENT, Message, ServedBy, ToHandler, full, path_of, replies},
+    provider::{Body, CBOR, CLIENT, Message, MessageType, ServedBy, ToHandler, full, type_of},
     request::{Undelivered, deliver, deliver_to},
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
@@ -79,7 +79,7 @@ impl Client {
     /// See [`MessageError`].
     pub async fn call<M: Message>(&self, key: &Key, message: M) -> Replied<M> {
         let (node, replies) = self.send::<M>(key, self.encode(&message)?).await?;
-        only::<M>(node, replies).await
+        only(node, replies).await
     }
 
     /// Like [`Client::call`], for a handler that streams replies. If the node fails after the first reply, the stream
@@ -109,7 +109,7 @@ impl Client {
         let mut holders = self.shared.lookup.holders_by_preference(key);
         holders.sort_unstable();
         let asked = holders.into_iter().map(|node| async {
-            let reply = self.call_at::<M>(&node, key, text.clone()).await;
+            let reply = self.call_at(type_of::<M>(), &node, key, text.clone()).await;
             let reply = reply.unwrap_or_else(|undelivered| Err(alone(key, &node, undelivered.error)));
             (node, reply)
         });
@@ -145,7 +145,7 @@ impl Client {
             let text = text.clone();
             async move {
                 let reply = match client.send::<M>(&key, text).await {
-                    Ok((node, replies)) => only::<M>(node, replies).await,
+                    Ok((node, replies)) => only(node, replies).await,
                     Err(error) => Err(error),
                 };
                 (key, reply)
@@ -154,36 +154,44 @@ impl Client {
         Ok(pages.flatten().map(call).buffered(MAP_CONCURRENCY).boxed())
     }
 
-    /// Encodes a message so that every member can read it.
-    pub(crate) fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {
+    fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {
+        self.encode_with(&|accepted, bytes_max| message::encode(message, accepted, bytes_max))
+    }
+
+    /// Has `encode` write a message so that every member can read it.
+    pub(crate) fn encode_with(
+        &self,
+        encode: &dyn Fn(Accepted, usize) -> Result<Bytes, String>,
+    ) -> Result<Bytes, MessageError> {
         let is_upgraded = self.shared.lookup.view.load().all_support(Capability::CBOR);
         let accepted = if is_upgraded { Accepted::JsonOrCbor } else { Accepted::Json };
-        message::encode(message, accepted, MESSAGE_BYTES_MAX)
-            .map_err(|error| MessageError::NotSent(format!("it {error}")))
+        encode(accepted, MESSAGE_BYTES_MAX).map_err(|error| MessageError::NotSent(format!("it {error}")))
     }
 
     /// Sends a serialized message to `node`.
-    pub(crate) async fn call_at<M: Message>(
+    pub(crate) async fn call_at<R: Send + 'static>(
         &self,
+        message: &MessageType<R>,
         node: &NodeName,
         key: &Key,
         text: Bytes,
-    ) -> Result<Replied<M>, Undelivered> {
-        Ok(only::<M>(node.clone(), self.stream_at::<M>(node, key, text, None).await?).await)
+    ) -> Result<Result<R, MessageError>, Undelivered> {
+        Ok(only(node.clone(), self.stream_at(message, node, key, text, None).await?).await)
     }
 
     /// Like [`Client::call_at`], for any number of replies. The message counts towards the stream limit of `client`.
-    pub(crate) async fn stream_at<M: Message>(
+    pub(crate) async fn stream_at<R: Send + 'static>(
         &self,
+        message: &MessageType<R>,
         node: &NodeName,
         key: &Key,
         text: Bytes,
         client: Option<HeaderValue>,
-    ) -> Result<BoxStream<'static, Replied<M>>, Undelivered> {
-        let mut request = request::<M>(text);
+    ) -> Result<BoxStream<'static, Result<R, MessageError>>, Undelivered> {
+        let mut request = request(message, text);
         request.headers_mut().extend(client.map(|client| (CLIENT, client)));
         let response = deliver_to(&self.shared, node, key, request).await?;
-        Ok(read::<M>(node.clone(), response).await.unwrap_or_else(|error| stream::iter([Err(error)]).boxed()))
+        Ok(read(message, node.clone(), response).await.unwrap_or_else(|error| stream::iter([Err(error)]).boxed()))
     }
 
     /// Routes a serialized message, and returns the response with the node that sent it.
@@ -192,19 +200,20 @@ impl Client {
         key: &Key,
         text: Bytes,
     ) -> Result<(NodeName, BoxStream<'static, Replied<M>>), MessageError> {
-        let response = self.shared.context.while_running(key, deliver(&self.shared, key, request::<M>(text))).await?;
+        let response =
+            self.shared.context.while_running(key, deliver(&self.shared, key, request(type_of::<M>(), text))).await?;
         let answered = response.extensions().get::<ServedBy>();
         let node = answered.map_or_else(|| self.shared.context.name.clone(), |answered| answered.node.clone());
-        Ok((node.clone(), read::<M>(node, response).await?))
+        Ok((node.clone(), read(type_of::<M>(), node, response).await?))
     }
 }
 
-fn request<M: Message>(text: Bytes) -> Request<Body> {
-    let mut request = Request::post(path_of::<M>())
+fn request<R>(message: &MessageType<R>, text: Bytes) -> Request<Body> {
+    let mut request = Request::post(message.path())
         .header(http::header::ACCEPT, CBOR)
         .body(full(text))
         .expect("names of messages are paths");
-    request.extensions_mut().insert(ToHandler { may_repeat: M::REPEATABLE });
+    request.extensions_mut().insert(ToHandler { may_repeat: message.is_repeatable });
     request
 }
 
@@ -215,14 +224,15 @@ fn alone(key: &Key, node: &NodeName, error: AttemptError) -> MessageError {
 }
 
 /// Parses the replies in a response.
-async fn read<M: Message>(
+async fn read<R: Send + 'static>(
+    message: &MessageType<R>,
     node: NodeName,
     response: Response<Body>,
-) -> Result<BoxStream<'static, Replied<M>>, MessageError> {
+) -> Result<BoxStream<'static, Result<R, MessageError>>, MessageError> {
     let status = response.status();
     let body = response.into_body();
     if status == StatusCode::OK {
-        let replies = replies(body).map(move |reply| match reply {
+        let replies = message.replies(body).map(move |reply| match reply {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(reason)) => Err(MessageError::Handler { node: node.clone(), reason }),
             Err(error) => Err(MessageError::Reply { node: node.clone(), reason: error.to_string() }),
@@ -236,7 +246,7 @@ async fn read<M: Message>(
     let text = body.collect().await.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned());
     let text = text.unwrap_or_else(|error| error.to_string());
     Err(match status {
-        StatusCode::NOT_IMPLEMENTED => MessageError::Unknown { node, message: path_of::<M>(), known: text },
+        StatusCode::NOT_IMPLEMENTED => MessageError::Unknown { node, message: message.path(), known: text },
         StatusCode::BAD_REQUEST => {
             MessageError::Handler { node, reason: format!("the message cannot be read: {text}") }
         }
@@ -245,7 +255,7 @@ async fn read<M: Message>(
 }
 
 /// Returns the single reply of a handler.
-async fn only<M: Message>(node: NodeName, mut replies: BoxStream<'static, Replied<M>>) -> Replied<M> {
+async fn only<R>(node: NodeName, mut replies: BoxStream<'static, Result<R, MessageError>>) -> Result<R, MessageError> {
     let missing = || MessageError::Reply { node, reason: "it is empty".to_owned() };
     replies.next().await.unwrap_or_else(|| Err(missing()))
 }

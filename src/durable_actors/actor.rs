@@ -36,7 +36,7 @@ pub(crate) struct DurableActor<D> {
 
 pub(crate) struct State<D: Durable> {
     key: Key,
-    saver: Arc<Saver<D::Reply>>,
+    saver: Arc<Saver>,
     loaded: Option<Loaded<D>>,
 }
 
@@ -99,7 +99,7 @@ impl<D: Durable> State<D> {
                     "cannot load the state of a durable actor"
                 );
                 let result = Err(DurableError::NotApplied(format!("cannot load the state: {error}")));
-                Call { port, result, effect: Effect::None }.reply();
+                Call::new(port, result, Effect::None).reply();
                 return Ok(());
             }
         };
@@ -116,7 +116,7 @@ impl<D: Durable> State<D> {
             None if context.has_used_client.load(Relaxed) => Effect::Elsewhere,
             None => Effect::None,
         };
-        let call = Call { port, result, effect };
+        let call = Call::new(port, result, effect);
         if !D::CONFIRM_READS && change.is_none() && self.saver.commits().is_saved(loaded.epoch) {
             call.reply();
         } else {

@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use futures::future::BoxFuture;
 use ractor::RpcReplyPort;
 use serde::{Deserialize, Serialize};
 use tokio_util::task::TaskTracker;
@@ -28,10 +29,15 @@ pub(crate) struct Response<R> {
 }
 
 /// A call that has been handled.
-pub(super) struct Call<R> {
-    pub(super) port: RpcReplyPort<Response<R>>,
-    pub(super) result: Result<R, DurableError>,
-    pub(super) effect: Effect,
+pub(super) struct Call {
+    /// Sends the handler's result, or the failure that replaces it.
+    respond: Box<dyn FnOnce(Result<(), CommitFailure>) + Send>,
+    effect: Effect,
+}
+
+struct CommitFailure {
+    error: DurableError,
+    should_repeat: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,25 +48,25 @@ pub(super) enum Effect {
     Change,
 }
 
-pub(super) struct Saver<R> {
+pub(super) struct Saver {
     pub(super) client: Client,
     pub(super) id: StateId,
     store: Arc<dyn Store>,
-    commits: Mutex<Commits<Call<R>>>,
+    commits: Mutex<Commits<Call>>,
     rounds: TaskTracker,
 }
 
-impl<R: Send + 'static> Saver<R> {
+impl Saver {
     pub(super) fn new(client: Client, store: Arc<dyn Store>, id: StateId) -> Self {
         Self { client, id, store, commits: Mutex::new(Commits::new()), rounds: TaskTracker::new() }
     }
 
-    pub(super) async fn load(&self) -> Result<Stored, String> {
-        self.limited(self.store.load(&self.id)).await
+    pub(super) fn load(&self) -> BoxFuture<'_, Result<Stored, String>> {
+        Box::pin(self.limited(self.store.load(&self.id)))
     }
 
     /// Replies to `call` after a round that starts from now on.
-    pub(super) fn submit(self: &Arc<Self>, epoch: Epoch, call: Call<R>, change: Option<Change>) {
+    pub(super) fn submit(self: &Arc<Self>, epoch: Epoch, call: Call, change: Option<Change>) {
         let admitted = self.commits().handled(epoch, call, change);
         match admitted {
             Admitted::Start(round) => {
@@ -77,11 +83,11 @@ impl<R: Send + 'static> Saver<R> {
         self.rounds.wait().await;
     }
 
-    pub(super) fn commits(&self) -> MutexGuard<'_, Commits<Call<R>>> {
+    pub(super) fn commits(&self) -> MutexGuard<'_, Commits<Call>> {
         self.commits.lock().expect("no panic under this lock")
     }
 
-    async fn run(self: Arc<Self>, first: Round<Call<R>>) {
+    async fn run(self: Arc<Self>, first: Round<Call>) {
         let mut next = Some(first);
         while let Some(Round { expected, change, calls }) = next.take() {
             match self.commit(expected, change).await {
@@ -125,9 +131,24 @@ impl<R: Send + 'static> Saver<R> {
     }
 }
 
-impl<R> Call<R> {
+impl Call {
+    pub(super) fn new<R: Send + 'static>(
+        port: RpcReplyPort<Response<R>>,
+        result: Result<R, DurableError>,
+        effect: Effect,
+    ) -> Self {
+        let respond = move |committed| {
+            let response = match committed {
+                Ok(()) => Response { result, should_repeat: false },
+                Err(CommitFailure { error, should_repeat }) => Response { result: Err(error), should_repeat },
+            };
+            let _ = port.send(response);
+        };
+        Self { respond: Box::new(respond), effect }
+    }
+
     pub(super) fn reply(self) {
-        let _ = self.port.send(Response { result: self.result, should_repeat: false });
+        (self.respond)(Ok(()));
     }
 
     /// Fails a call of a failed round.
@@ -137,12 +158,12 @@ impl<R> Call<R> {
             _ => DurableError::NotApplied(cause.to_string()),
         };
         let should_repeat = matches!(cause, SaveError::Conflict) && self.effect == Effect::None;
-        let _ = self.port.send(Response { result: Err(error), should_repeat });
+        (self.respond)(Err(CommitFailure { error, should_repeat }));
     }
 
     /// Fails a call that has built on a failed round.
     fn abandon(self) {
         let error = DurableError::NotApplied("the store has not confirmed the state that it built on".to_owned());
-        let _ = self.port.send(Response { result: Err(error), should_repeat: self.effect == Effect::None });
+        (self.respond)(Err(CommitFailure { error, should_repeat: self.effect == Effect::None }));
     }
 }

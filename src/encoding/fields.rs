@@ -25,7 +25,10 @@ pub(crate) struct Fields(Bytes);
 
 impl Fields {
     pub(crate) fn of(value: &impl Serialize) -> Self {
-        let mut counts = Findings::of(value).counts;
+        Self::from_counts(Findings::of(value).counts)
+    }
+
+    fn from_counts(mut counts: BTreeMap<u32, u32>) -> Self {
         if counts.len() > PATHS_MAX {
             for (path, count) in std::mem::take(&mut counts) {
                 *counts.entry(path % PATHS_MAX as u32).or_default() += count;

@@ -24,6 +24,15 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(
     accepted: Accepted,
     bytes_max: usize,
 ) -> Result<Bytes, String> {
+    encode_as::<T>(message, accepted, bytes_max)
+}
+
+/// Like [`encode`], for a message that is decoded as `T`, such as one that borrows its parts.
+pub(crate) fn encode_as<T: DeserializeOwned>(
+    message: &impl Serialize,
+    accepted: Accepted,
+    bytes_max: usize,
+) -> Result<Bytes, String> {
     let within_limit = |bytes: Bytes| match bytes.len() {
         length if length > bytes_max => Err(format!("has {length} bytes, but the limit is {bytes_max}")),
         _ => Ok(bytes),
@@ -35,7 +44,7 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(
     if accepted == Accepted::Json || (json.is_ok() && !has_non_finite(message)) {
         return json;
     }
-    match value::encode(message) {
+    match value::encode_as::<T>(message) {
         Ok(cbor) if is_cbor(&cbor) => within_limit(cbor),
         _ => json,
     }

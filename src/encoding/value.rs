@@ -37,16 +37,32 @@ impl Format {
             Self::Cbor => ciborium::into_writer(value, &mut bytes).map_err(|error| error.to_string()),
             Self::Json => serde_json::to_writer(&mut bytes, value).map_err(|error| error.to_string()),
         })?;
-        if bytes.len() > BYTES_MAX {
-            return Err(format!("it has {} bytes, but the limit is {BYTES_MAX}", bytes.len()));
-        }
-        Ok(bytes.into())
+        within_limit(bytes)
     }
+}
+
+fn within_limit(bytes: Vec<u8>) -> Result<Bytes, String> {
+    if bytes.len() > BYTES_MAX {
+        return Err(format!("it has {} bytes, but the limit is {BYTES_MAX}", bytes.len()));
+    }
+    Ok(bytes.into())
 }
 
 /// Encodes `value` in the first format from which it can be decoded again.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
-    let checked = |format: Format| format.encode(value).and_then(|bytes| decode::<T>(&bytes).map(|_| bytes));
+    encode_as::<T>(value)
+}
+
+/// Like [`encode`], for a value that is decoded as `T`, such as one that borrows its parts.
+pub(super) fn encode_as<T: DeserializeOwned>(value: &impl Serialize) -> Result<Bytes, String> {
+    in_first_format(&|format| format.encode(value), |bytes| decode::<T>(bytes).map(drop))
+}
+
+fn in_first_format(
+    encode: &dyn Fn(Format) -> Result<Bytes, String>,
+    check: fn(&[u8]) -> Result<(), String>,
+) -> Result<Bytes, String> {
+    let checked = |format| encode(format).and_then(|bytes| check(&bytes).map(|()| bytes));
     checked(Format::Cbor).or_else(|error| checked(Format::Json).map_err(|_| error))
 }
 
@@ -60,12 +76,12 @@ pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
 
 /// Like [`decode`], but also allows the changes of a type that only JSON tolerates, such as an integer that has become a float.
 pub(crate) fn decode_changed<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
-    decode(encoded).or_else(|error| through_json(encoded).ok_or(error))
+    decode(encoded).or_else(|error| to_json(encoded).and_then(|json| decode(&json).ok()).ok_or(error))
 }
 
-fn through_json<T: DeserializeOwned>(encoded: &[u8]) -> Option<T> {
+fn to_json(encoded: &[u8]) -> Option<Bytes> {
     let value = decode::<Value>(encoded).ok().filter(|value| !has_non_finite(value))?;
-    decode(&Format::Json.encode(&value).ok()?).ok()
+    Format::Json.encode(&value).ok()
 }
 
 /// Returns whether the encoded value `whole` has all data of `part`. The order within maps and lists does not count.

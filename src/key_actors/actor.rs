@@ -5,7 +5,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 use ractor::{Actor, RpcReplyPort};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{client::Client, core::membership::ServiceId, key::Key, services::deadlock::TaskId};
+use crate::{client::Client, key::Key};
 
 /// A [ractor] actor with one instance per key in the cluster, such as a session or a quota.
 ///
@@ -78,6 +78,11 @@ impl<M> Activation<M> {
         Self { key, fence, memory, memory_version, host: HostClient(AssertUnwindSafe(client)) }
     }
 
+    pub(super) fn map<T>(self, convert: fn(M) -> T) -> Activation<T> {
+        let Self { key, fence, memory, memory_version, host } = self;
+        Activation { key, fence, memory: memory.map(convert), memory_version, host }
+    }
+
     /// Returns the client of the instance's node, for calls to other actors and keys.
     #[must_use]
     pub fn client(&self) -> Client {
@@ -102,11 +107,3 @@ impl PartialEq for HostClient {
 }
 
 impl Eq for HostClient {}
-
-pub(super) fn service_id<A: KeyActor>() -> ServiceId {
-    ServiceId { name: format!("actor/{}", A::NAME), version: A::VERSION }
-}
-
-pub(super) fn task_id<A: KeyActor>(key: &Key) -> TaskId {
-    TaskId { service: service_id::<A>().to_string(), key: key.clone() }
-}

@@ -8,8 +8,8 @@ use http::HeaderValue;
 use tokio::sync::Notify;
 
 use super::{
-    actor::{KeyActor, service_id},
-    messages::{Order, Outcome, TOO_MANY_CALLS},
+    messages::{Outcome, TOO_MANY_CALLS},
+    protocol::Protocol,
 };
 use crate::{
     client::{Client, MessageError},
@@ -19,7 +19,6 @@ use crate::{
         CallError,
         wire::{Rejection, multiplex::ServiceCall},
     },
-    provider::{self, path_of},
     request::{Undelivered, service},
     route_error::AttemptError,
 };
@@ -35,10 +34,11 @@ pub(crate) struct Unanswered {
 }
 
 /// The host's outcome or error, or why it has sent none.
-type Sent<A> = Result<Result<Outcome<A>, Unanswered>, Undelivered>;
+type Sent = Result<Result<Outcome, Unanswered>, Undelivered>;
 
 /// One attempt.
 pub(super) struct Delivery<'a> {
+    pub(super) protocol: &'static Protocol,
     pub(super) client: &'a Client,
     pub(super) group: &'a Group,
     pub(super) node: &'a NodeName,
@@ -53,9 +53,9 @@ impl Delivery<'_> {
         !self.group.view.supports(self.node, Capability::HOSTING) && !self.group.legacy.contains(self.node)
     }
 
-    pub(super) async fn send<A: KeyActor>(&self, order: Bytes) -> Sent<A> {
+    pub(super) async fn send(&self, order: Bytes) -> Sent {
         let shared = self.client.shared();
-        let call = ServiceCall { path: path_of::<Order<A>>(), key: self.key.clone(), body: order.clone() };
+        let call = ServiceCall { path: self.protocol.orders.path(), key: self.key.clone(), body: order.clone() };
         let Some(mut replies) = service::start(shared, self.node, call).await else {
             return self.send_as_message(order).boxed().await;
         };
@@ -63,15 +63,15 @@ impl Delivery<'_> {
             let reply = tokio::select! {
                 biased;
                 reply = replies.next() => reply,
-                _ = shared.lookup.view.wait_for(|view| !view.is_alive(self.node)), if A::REPEATABLE => None,
+                _ = shared.lookup.view.wait_for(|view| !view.is_alive(self.node)), if self.protocol.is_repeatable() => None,
             };
             let node = self.node.clone();
             let line = match reply {
                 Some(Ok(line)) => line,
-                Some(Err(CallError::Refused(rejection))) => return refused(node, rejection),
+                Some(Err(CallError::Refused(rejection))) => return refused(self.protocol, node, rejection),
                 Some(Err(_)) | None => return Err(broken()),
             };
-            match provider::reply::<Outcome<A>>(&line) {
+            match self.protocol.orders.reply(&line) {
                 Ok(Ok(Outcome::Delivered)) => {}
                 Ok(Ok(Outcome::Deferred)) => self.deferred.notify_one(),
                 Ok(outcome) => return Ok(outcome.map_err(|reason| of_host(MessageError::Handler { node, reason }))),
@@ -80,18 +80,20 @@ impl Delivery<'_> {
         }
     }
 
-    async fn send_as_message<A: KeyActor>(&self, order: Bytes) -> Sent<A> {
+    async fn send_as_message(&self, order: Bytes) -> Sent {
         let window = &self.client.shared().context.services.actor_requests;
-        let mut place = if self.has_window() { Some(window.enter((A::NAME, self.key.clone())).await) } else { None };
-        if group::<A>(self.client).hosts(self.key).next() != Some(self.node) {
+        let mut place =
+            if self.has_window() { Some(window.enter((self.protocol.name(), self.key.clone())).await) } else { None };
+        if group(self.protocol, self.client).hosts(self.key).next() != Some(self.node) {
             return Ok(Ok(Outcome::Elsewhere));
         }
-        let mut outcomes = self.client.stream_at::<Order<A>>(self.node, self.key, order, Some(ACTORS)).await?;
+        let mut outcomes =
+            self.client.stream_at(&self.protocol.orders, self.node, self.key, order, Some(ACTORS)).await?;
         while let Some(outcome) = outcomes.next().await {
             match outcome {
                 Ok(Outcome::Delivered) => drop(place.take()),
                 Ok(Outcome::Deferred) => self.deferred.notify_one(),
-                Err(MessageError::Reply { .. }) if !self.is_connected::<A>() => break,
+                Err(MessageError::Reply { .. }) if !self.is_connected() => break,
                 outcome => return Ok(outcome.map_err(of_host)),
             }
         }
@@ -99,21 +101,22 @@ impl Delivery<'_> {
     }
 
     /// Returns whether the same incarnation of the host can still be reached.
-    fn is_connected<A: KeyActor>(&self) -> bool {
-        group::<A>(self.client).on(self.node) == self.group.on(self.node)
+    fn is_connected(&self) -> bool {
+        group(self.protocol, self.client).on(self.node) == self.group.on(self.node)
             && self.client.shared().peers.is_connected(self.node)
     }
 }
 
 /// Returns the current group of an actor type, which this node need not host.
-pub(super) fn group<A: KeyActor>(client: &Client) -> Arc<Group> {
+pub(super) fn group(protocol: &Protocol, client: &Client) -> Arc<Group> {
+    let id = (protocol.name(), protocol.version());
     let view = client.view();
     let mut groups = client.shared().context.services.actor_groups.lock().expect("no panic under this lock");
-    if let Some(group) = groups.get(&(A::NAME, A::VERSION)).filter(|group| Arc::ptr_eq(&group.view, &view)) {
+    if let Some(group) = groups.get(&id).filter(|group| Arc::ptr_eq(&group.view, &view)) {
         return group.clone();
     }
-    let group = Arc::new(Group::new(view, &service_id::<A>()));
-    groups.insert((A::NAME, A::VERSION), group.clone());
+    let group = Arc::new(Group::new(view, &protocol.service_id()));
+    groups.insert(id, group.clone());
     group
 }
 
@@ -122,13 +125,13 @@ fn of_host(error: MessageError) -> Unanswered {
     Unanswered { error, may_have_acted: !is_refusal }
 }
 
-fn refused<A: KeyActor>(node: NodeName, rejection: Rejection) -> Sent<A> {
+fn refused(protocol: &Protocol, node: NodeName, rejection: Rejection) -> Sent {
     let error = match rejection {
         Rejection::Malformed(reason) => {
             MessageError::Handler { node, reason: format!("the message cannot be read: {reason}") }
         }
         Rejection::NotHeld => {
-            MessageError::Unknown { node, message: path_of::<Order<A>>(), known: "other types".to_owned() }
+            MessageError::Unknown { node, message: protocol.orders.path(), known: "other types".to_owned() }
         }
         rejection => return Err(Undelivered { error: rejection.into(), may_have_acted: false }),
     };

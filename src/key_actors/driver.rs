@@ -13,10 +13,11 @@ use tokio::{sync::Notify, task::JoinHandle, time::timeout};
 use tracing::{debug, error, warn};
 
 use super::{
-    actor::{Activation, KeyActor, service_id},
+    actor::Activation,
     host::{Entry, Host, SUPERSEDED},
     instance::Instance,
     messages::{Claim, Offer, Release},
+    payload::Payload,
 };
 use crate::{
     client::Client,
@@ -24,7 +25,6 @@ use crate::{
         Participant,
         handoff::{Grant, Handoff, Place, Step, Verdict, Vote, needs_second_round},
     },
-    encoding::value,
     key::{Key, NodeName},
     provider::BoxError,
     runtime::Shared,
@@ -47,16 +47,16 @@ enum Stop {
 }
 
 /// An instance, and the handle that completes when it has stopped.
-type Started<A> = (Arc<Instance<A>>, JoinHandle<()>);
+type Started = (Arc<Instance>, JoinHandle<()>);
 
-pub(super) struct Driver<A: KeyActor> {
-    host: Arc<Host<A>>,
+pub(super) struct Driver {
+    host: Arc<Host>,
     key: Key,
     changed: Arc<Notify>,
 }
 
-impl<A: KeyActor> Driver<A> {
-    pub(super) fn new(host: Arc<Host<A>>, key: Key, changed: Arc<Notify>) -> Self {
+impl Driver {
+    pub(super) fn new(host: Arc<Host>, key: Key, changed: Arc<Notify>) -> Self {
         Self { host, key, changed }
     }
 
@@ -130,7 +130,7 @@ impl<A: KeyActor> Driver<A> {
         let rivals: Vec<&Participant> = group.rivals().collect();
         let number = self.host.claimed.fetch_add(1, Relaxed) + 1;
         let from = group.on(group.view.me()).map(|me| (me.clone(), number));
-        let claim = Claim { from, group: group.digest, version: A::VERSION };
+        let claim = Claim { from, group: group.digest, version: self.host.protocol.version() };
         let mut votes = self.collect_votes(&rivals, &claim).await;
         if needs_second_round(&votes) {
             votes = self.collect_votes(&rivals, &claim).await;
@@ -141,7 +141,7 @@ impl<A: KeyActor> Driver<A> {
         let own_vote = if is_host { self.host.vacancy(&self.key) } else { Vote::Busy };
         votes.extend([legacy_vote, own_vote]);
         if let Some((rival, _)) = rivals.iter().zip(&votes).find(|(_, vote)| **vote == Vote::OtherVersion) {
-            let name = A::NAME;
+            let name = self.name();
             let Participant { node, version, .. } = rival;
             let reason = format!(
                 "the actor {name} of {} runs as version {version} on {node}; \
@@ -173,9 +173,10 @@ impl<A: KeyActor> Driver<A> {
         let Some(Handoff { memory: Some(kept), .. }) = &mut grant.predecessor else { return };
         for other in grant.rivals.drain(..).filter(|rival| !rival.is_blank).filter_map(|rival| rival.memory) {
             let merged = isolated(async {
-                let merged =
-                    A::merge(value::decode_changed(kept)?, value::decode_changed(&other)?).ok_or(SUPERSEDED)?;
-                Ok(value::encode(&merged)?)
+                let newer = self.host.behavior.decode_state(kept)?;
+                let older = self.host.behavior.decode_state(&other)?;
+                let merged = self.host.behavior.merge(newer, older).ok_or(SUPERSEDED)?;
+                Ok(self.host.behavior.encode_state(merged)?)
             });
             match merged.await {
                 Ok(merged) => *kept = merged,
@@ -236,7 +237,7 @@ impl<A: KeyActor> Driver<A> {
                 self.entry(|entry| entry.slot.stopped(handoff))
             }
             Err(error) => {
-                error!(actor = A::NAME, key = %self.key, error, "an actor did not start");
+                error!(actor = self.name(), key = %self.key, error, "an actor did not start");
                 self.entry(|entry| {
                     entry.answer_callers(&Err(format!("the actor did not start: {error}")));
                     entry.slot.start_failed(grant)
@@ -247,7 +248,7 @@ impl<A: KeyActor> Driver<A> {
     }
 
     /// Starts the instance. For a stand-in, it also returns the state with which that counts as unchanged.
-    async fn start_with_baseline(&self, grant: &Grant) -> Result<(Started<A>, Option<Bytes>), BoxError> {
+    async fn start_with_baseline(&self, grant: &Grant) -> Result<(Started, Option<Bytes>), BoxError> {
         let mut blank =
             grant.predecessor.as_ref().filter(|state| state.is_blank).and_then(|state| state.memory.clone());
         if grant.is_stand_in {
@@ -256,29 +257,29 @@ impl<A: KeyActor> Driver<A> {
             let mut memory = None;
             probe.close();
             self.stop(&probe, ended, Stop::Probe, &mut memory).await;
-            blank = memory.and_then(|memory| value::encode(&memory).ok());
+            blank = memory.and_then(|memory| self.host.behavior.encode_state(memory).ok());
         }
         Ok((self.start(grant).await?, blank))
     }
 
-    async fn start(&self, grant: &Grant) -> Result<Started<A>, BoxError> {
+    async fn start(&self, grant: &Grant) -> Result<Started, BoxError> {
         let mut memory = None;
         if let Some(Handoff { memory: Some(bytes), version, .. }) = &grant.predecessor {
-            match value::decode_changed(bytes) {
+            match self.host.behavior.decode_state(bytes) {
                 Ok(decoded) => memory = Some((decoded, *version)),
                 // The state stays parked, so that rolling back the deploy recovers it.
-                Err(error) if *version == A::VERSION => {
+                Err(error) if *version == self.host.protocol.version() => {
                     return Err(format!("cannot decode its state; roll back, or increase VERSION: {error}").into());
                 }
                 Err(error) => self.host.report_loss(&self.key, &format!("it comes from version {version}: {error}")),
             }
         }
         let activation = Activation::new(self.key.clone(), grant.fence, memory, Client::new(self.shared().clone()));
-        Instance::start(&self.host.home, (self.host.make)(), activation).await
+        Instance::start(&self.host.home, self.host.behavior.clone(), activation).await
     }
 
     /// Admits callers until the instance ends or has to. Returns what it leaves to a successor.
-    async fn supervise(&self, instance: &Arc<Instance<A>>, mut ended: JoinHandle<()>, fence: u64) -> Option<Handoff> {
+    async fn supervise(&self, instance: &Arc<Instance>, mut ended: JoinHandle<()>, fence: u64) -> Option<Handoff> {
         self.entry(|entry| {
             entry.instance = Some(instance.clone());
             entry.answer_callers(&Ok(Some(instance.clone())));
@@ -289,7 +290,7 @@ impl<A: KeyActor> Driver<A> {
             () = self.must_stop() => Some(Stop::Move),
             () = instance.idle() => Some(Stop::Idle),
         };
-        debug!(actor = A::NAME, key = %self.key, ?stop, "an actor stops");
+        debug!(actor = self.name(), key = %self.key, ?stop, "an actor stops");
         instance.close();
         let mut memory = None;
         let is_clean = match stop {
@@ -300,26 +301,29 @@ impl<A: KeyActor> Driver<A> {
         self.count_stop(stop, instance.dropped());
         let failure = instance.failure();
         if let Some(error) = &failure {
-            error!(actor = A::NAME, key = %self.key, error, "an actor failed");
+            error!(actor = self.name(), key = %self.key, error, "an actor failed");
         }
         let memory = match (memory, failure) {
-            (Some(memory), _) => value::encode(&memory).map_err(|error| format!("it cannot be encoded: {error}")),
+            (Some(memory), _) => {
+                self.host.behavior.encode_state(memory).map_err(|error| format!("it cannot be encoded: {error}"))
+            }
             (None, Some(error)) => Err(format!("the actor failed: {error}")),
             (None, None) if !is_clean => Err("the actor exceeded the handoff timeout".to_owned()),
             (None, None) if stop == Some(Stop::Move) => Err("the actor did not reply to hand_over".to_owned()),
             (None, None) => return None,
         };
         let memory = memory.inspect_err(|reason| self.host.report_loss(&self.key, reason)).ok();
-        (stop == Some(Stop::Move)).then_some(Handoff { fence, version: A::VERSION, memory, is_blank: false })
+        let version = self.host.protocol.version();
+        (stop == Some(Stop::Move)).then_some(Handoff { fence, version, memory, is_blank: false })
     }
 
     fn count_stop(&self, stop: Option<Stop>, dropped: u64) {
         let services = &self.shared().context.services;
-        if stop == Some(Stop::Idle) && Host::<A>::has_state() {
+        if stop == Some(Stop::Idle) && self.host.has_state {
             services.actor_idle_stops.fetch_add(1, Relaxed);
         }
         if dropped > 0 {
-            warn!(actor = A::NAME, key = %self.key, dropped, "an actor has stopped with messages in its mailbox");
+            warn!(actor = self.name(), key = %self.key, dropped, "an actor has stopped with messages in its mailbox");
             services.actor_messages_dropped.fetch_add(dropped, Relaxed);
         }
     }
@@ -327,10 +331,10 @@ impl<A: KeyActor> Driver<A> {
     /// Stops a closed instance, and collects its state for a move. Returns false if it had to be killed.
     async fn stop(
         &self,
-        instance: &Instance<A>,
+        instance: &Instance,
         mut ended: JoinHandle<()>,
         stop: Stop,
-        memory: &mut Option<A::Memory>,
+        memory: &mut Option<Payload>,
     ) -> bool {
         let graceful = async {
             if stop != Stop::Probe {
@@ -346,7 +350,7 @@ impl<A: KeyActor> Driver<A> {
         let limit = self.host.home.handoff_timeout;
         let is_clean = timeout(limit, graceful).await.is_ok();
         if !is_clean {
-            warn!(actor = A::NAME, key = %self.key, ?limit, "killing an actor that exceeded the handoff timeout");
+            warn!(actor = self.name(), key = %self.key, ?limit, "killing an actor that exceeded the handoff timeout");
             instance.actor().kill();
             let _ = ended.await;
         }
@@ -360,13 +364,13 @@ impl<A: KeyActor> Driver<A> {
         }
     }
 
-    fn is_due(&self, entry: &mut Entry<A>) -> bool {
+    fn is_due(&self, entry: &mut Entry) -> bool {
         entry.turn.take_if(|_| self.host.place(&self.key) == Place::Here);
         entry.turn.is_some() || entry.slot.has_rival()
     }
 
     async fn call<C: Call>(&self, node: &NodeName, version: u16, call: &C) -> Option<C::Reply> {
-        let to = Address { node, service: &service_id::<A>().name, version };
+        let to = Address { node, service: &self.host.protocol.service_id().name, version };
         let reply = calls::send(
             self.shared(),
             to,
@@ -379,8 +383,12 @@ impl<A: KeyActor> Driver<A> {
         reply.inspect_err(|error| debug!(key = %self.key, %node, call = C::METHOD, %error, "no reply")).ok()
     }
 
-    fn entry<T>(&self, change: impl FnOnce(&mut Entry<A>) -> T) -> T {
+    fn entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
         change(self.host.entries().get_mut(&self.key).expect(HAS_ENTRY))
+    }
+
+    fn name(&self) -> &'static str {
+        self.host.protocol.name()
     }
 
     fn shared(&self) -> &Arc<Shared> {

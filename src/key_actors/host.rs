@@ -13,11 +13,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{
-    actor::{KeyActor, service_id},
-    instance::Instance,
-    surrendered::Surrendered,
-};
+use super::{behavior::Behavior, instance::Instance, protocol::Protocol, surrendered::Surrendered};
 use crate::{
     core::services::{
         Group, Silences,
@@ -32,15 +28,17 @@ pub(super) const SUPERSEDED: &str = "another instance with a higher fence has re
 const CONCURRENT_MOVES: usize = 32;
 
 /// Returns the driver of a new entry.
-type Drive<A> = fn(Arc<Host<A>>, Key, Arc<Notify>) -> BoxFuture<'static, ()>;
-pub(super) type Make<A> = Box<dyn Fn() -> A + Send + Sync>;
+type Drive = fn(Arc<Host>, Key, Arc<Notify>) -> BoxFuture<'static, ()>;
 /// The instance for a caller, `None` if it belongs elsewhere, or why it did not start.
-pub(super) type Located<A> = Result<Option<Arc<Instance<A>>>, String>;
+pub(super) type Located = Result<Option<Arc<Instance>>, String>;
 
 /// An actor type on a running node.
-pub(super) struct Host<A: KeyActor> {
+pub(super) struct Host {
     pub(super) home: Home,
-    pub(super) make: Make<A>,
+    pub(super) protocol: &'static Protocol,
+    pub(super) behavior: Arc<dyn Behavior>,
+    /// Whether the actors hand over any state.
+    pub(super) has_state: bool,
     pub(super) claims: Semaphore,
     /// For claims that callers wait for, so that they pass those of a large move.
     pub(super) urgent_claims: Semaphore,
@@ -53,24 +51,24 @@ pub(super) struct Host<A: KeyActor> {
     silences: Mutex<Silences>,
     pub(super) offers: Semaphore,
     pub(super) surrendered: Surrendered,
-    drive: Drive<A>,
+    drive: Drive,
     group: CurrentGroup,
-    entries: Mutex<BTreeMap<Key, Entry<A>>>,
+    entries: Mutex<BTreeMap<Key, Entry>>,
 }
 
 /// A key with an instance, parked state or waiting callers. Each entry has a driver task, which removes it.
-pub(super) struct Entry<A: KeyActor> {
+pub(super) struct Entry {
     pub(super) slot: Slot,
-    pub(super) instance: Option<Arc<Instance<A>>>,
+    pub(super) instance: Option<Arc<Instance>>,
     /// The callers that wait for an instance to start.
-    pub(super) callers: Vec<oneshot::Sender<Located<A>>>,
+    pub(super) callers: Vec<oneshot::Sender<Located>>,
     /// Wakes the driver.
     pub(super) changed: Arc<Notify>,
     /// Set when it is this key's turn to move. The mover waits until it is dropped.
     pub(super) turn: Option<oneshot::Sender<()>>,
 }
 
-impl<A: KeyActor> Entry<A> {
+impl Entry {
     /// Has the instance stop now, if it belongs elsewhere. Returns `None` if it was told so before.
     pub(super) fn hurry(&mut self) -> Option<oneshot::Receiver<()>> {
         if self.turn.is_some() {
@@ -82,28 +80,31 @@ impl<A: KeyActor> Entry<A> {
         Some(ended)
     }
 
-    pub(super) fn answer_callers(&mut self, located: &Located<A>) {
+    pub(super) fn answer_callers(&mut self, located: &Located) {
         for caller in self.callers.drain(..) {
             let _ = caller.send(located.clone());
         }
     }
 }
 
-impl<A: KeyActor> Host<A> {
-    pub(super) fn new(home: Home, make: Make<A>, drive: Drive<A>) -> Self {
+impl Host {
+    pub(super) fn new(home: Home, behavior: Arc<dyn Behavior>, drive: Drive) -> Self {
         let config = &home.shared.context.config;
         // A claim is repeated within the time to settle.
         let grace = home.grace_period.min((config.request_patience / 2).saturating_sub(config.profile.settle()));
-        let group = CurrentGroup::new(&home.shared, service_id::<A>());
+        let protocol = behavior.protocol();
+        let group = CurrentGroup::new(&home.shared, protocol.service_id());
         Self {
-            silences: Silences::new(service_id::<A>().name, grace, group.load(&home.shared)).into(),
+            silences: Silences::new(protocol.service_id().name, grace, group.load(&home.shared)).into(),
             group,
             urgent_claims: Semaphore::new(CONCURRENT_MOVES),
             claimed: AtomicU64::new(0),
             handed_off: Notify::new(),
             overdue: CancellationToken::new(),
             home,
-            make,
+            protocol,
+            has_state: behavior.hand_over().is_some(),
+            behavior,
             drive,
             claims: Semaphore::new(CONCURRENT_MOVES),
             offers: Semaphore::new(CONCURRENT_MOVES),
@@ -127,9 +128,9 @@ impl<A: KeyActor> Host<A> {
         let entries = self.entries();
         let mut idle_types = self.home.shared.context.services.idle_types.lock().expect("no panic under this lock");
         if entries.is_empty() {
-            idle_types.insert(service_id::<A>(), self.claimed.load(Ordering::Relaxed));
+            idle_types.insert(self.protocol.service_id(), self.claimed.load(Ordering::Relaxed));
         } else {
-            idle_types.remove(&service_id::<A>());
+            idle_types.remove(&self.protocol.service_id());
         }
     }
 
@@ -138,7 +139,7 @@ impl<A: KeyActor> Host<A> {
         let context = &self.home.shared.context;
         let mut silences = self.silences.lock().expect("no panic under this lock");
         for node in silences.observe(context.uptime(), &self.group()) {
-            warn!(actor = A::NAME, %node, "a host has died; the state of its actors is lost, unless it returns");
+            warn!(actor = self.protocol.name(), %node, "a host has died; the state of its actors is lost, unless it returns");
             context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
         }
         silences
@@ -146,13 +147,13 @@ impl<A: KeyActor> Host<A> {
 
     /// Returns this node's vote on a key that it does not have.
     pub(super) fn vacancy(&self, key: &Key) -> Vote {
-        if Self::has_state() { self.silences().vote(key) } else { Vote::Vacant }
+        if self.has_state { self.silences().vote(key) } else { Vote::Vacant }
     }
 
     /// Logs and counts that the state of `key` is lost, if this actor type hands over any.
     pub(super) fn report_loss(&self, key: &Key, reason: &str) {
-        if Self::has_state() {
-            warn!(actor = A::NAME, %key, reason, "an actor's state is lost");
+        if self.has_state {
+            warn!(actor = self.protocol.name(), %key, reason, "an actor's state is lost");
             self.home.shared.context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -164,23 +165,19 @@ impl<A: KeyActor> Host<A> {
         }
     }
 
-    pub(super) fn has_state() -> bool {
-        A::hand_over(oneshot::channel().0.into()).is_some()
-    }
-
     pub(super) fn group(&self) -> Arc<Group> {
         self.group.load(&self.home.shared)
     }
 
     pub(super) fn place(&self, key: &Key) -> Place {
         match self.surrendered.to(&self.home.shared, key) {
-            Some(node) => Place::At(node, A::VERSION),
+            Some(node) => Place::At(node, self.protocol.version()),
             None => self.group().place(key, self.home.shared.context.services.departing.is_cancelled()),
         }
     }
 
     /// Changes the entry of `key`. A new entry gets a driver.
-    pub(super) fn with_entry<T>(self: &Arc<Self>, key: &Key, change: impl FnOnce(&mut Entry<A>) -> T) -> T {
+    pub(super) fn with_entry<T>(self: &Arc<Self>, key: &Key, change: impl FnOnce(&mut Entry) -> T) -> T {
         change(self.entries().entry(key.clone()).or_insert_with(|| {
             let shared = &self.home.shared;
             let changed = Arc::<Notify>::default();
@@ -190,7 +187,7 @@ impl<A: KeyActor> Host<A> {
         }))
     }
 
-    pub(super) fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Entry<A>>> {
+    pub(super) fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
         self.entries.lock().expect("no panic under this lock")
     }
 }

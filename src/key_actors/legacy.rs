@@ -6,7 +6,6 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    actor::KeyActor,
     host::{Host, SUPERSEDED},
     messages::{JsonHandoff, Order, Outcome},
 };
@@ -28,9 +27,9 @@ const BUSY_REPLY: Duration = Duration::from_millis(200);
 /// The number of such replies that cover its longest stop.
 const BUSY_REPLIES_MAX: usize = 10;
 
-impl<A: KeyActor> Host<A> {
+impl Host {
     /// Stops the instance for a legacy member, and returns its state.
-    pub(super) async fn on_give_up(self: &Arc<Self>, key: &Key, to: NodeName) -> Outcome<A> {
+    pub(super) async fn on_give_up(self: &Arc<Self>, key: &Key, to: NodeName) -> Outcome {
         let began = Instant::now();
         self.surrendered.insert(&self.home.shared, key, to);
         while began.elapsed() < GIVE_UP_TIMEOUT {
@@ -48,7 +47,7 @@ impl<A: KeyActor> Host<A> {
     }
 
     /// Accepts the state that a legacy member pushes.
-    pub(super) fn on_take_over(self: &Arc<Self>, key: &Key, handoff: JsonHandoff) -> Outcome<A> {
+    pub(super) fn on_take_over(self: &Arc<Self>, key: &Key, handoff: JsonHandoff) -> Outcome {
         if self.home.shared.context.services.departing.is_cancelled() {
             return Outcome::Elsewhere;
         }
@@ -94,13 +93,13 @@ impl<A: KeyActor> Host<A> {
         let memory = memory.inspect_err(|error| self.report_loss(key, error)).unwrap_or_default();
         let superseded = self.with_entry(key, |entry| {
             entry.changed.notify_one();
-            entry.slot.receive(Handoff { fence, version: A::VERSION, memory, is_blank: false })
+            entry.slot.receive(Handoff { fence, version: self.protocol.version(), memory, is_blank: false })
         });
         self.discard(key, superseded, SUPERSEDED);
     }
 
     fn to_json(&self, key: &Key, handoff: &Handoff) -> JsonHandoff {
-        let convert = |bytes: &[u8]| value::decode(&Format::Json.encode(&value::decode::<A::Memory>(bytes)?)?);
+        let convert = |bytes: &[u8]| value::decode(&self.behavior.state_as_json(bytes)?);
         let memory = handoff.memory.as_deref().map(convert).transpose().unwrap_or_else(|error: String| {
             self.report_loss(key, &format!("a member of release 0.3.0 needs it as JSON: {error}"));
             None
@@ -108,9 +107,9 @@ impl<A: KeyActor> Host<A> {
         JsonHandoff { fence: handoff.fence, memory }
     }
 
-    async fn send(&self, node: &NodeName, key: &Key, order: Order<A>) -> Option<Result<Outcome<A>, MessageError>> {
+    async fn send(&self, node: &NodeName, key: &Key, order: Order) -> Option<Result<Outcome, MessageError>> {
         let client = Client::new(self.home.shared.clone());
-        let text = client.encode(&order).ok()?;
-        client.call_at::<Order<A>>(node, key, text).await.ok()
+        let text = self.protocol.encode(&client, &order).ok()?;
+        client.call_at(&self.protocol.orders, node, key, text).await.ok()
     }
 }

@@ -3,14 +3,13 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::actor::KeyActor;
+use super::payload::Payload;
 use crate::{
     core::services::{
         Participant,
         handoff::{Verdict, Vote},
     },
     key::NodeName,
-    provider::Message,
     services::calls::Call,
 };
 
@@ -19,16 +18,15 @@ pub(super) const TOO_MANY_CALLS: &str = "too many calls wait for this node's act
 
 /// A JSON message under the actor type's own name. Release 0.3.0 knows all variants but `Deliver`.
 #[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(super) enum Order<A: KeyActor> {
+pub(super) enum Order<R = Payload> {
     /// A request for the instance.
-    Ask(A::Request),
+    Ask(R),
     /// The named node is starting an instance: stop the local one and return its state.
     GiveUp(NodeName),
     /// The previous host has stopped its instance and sends the state.
     TakeOver(JsonHandoff),
     /// Like `Ask`, but [`Outcome::Delivered`] precedes a reply that takes a while.
-    Deliver(A::Request),
+    Deliver(R),
 }
 
 /// An actor's state as release 0.3.0 passes it on.
@@ -40,10 +38,9 @@ pub(super) struct JsonHandoff {
 
 /// The reply to an [`Order`].
 #[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(super) enum Outcome<A: KeyActor> {
+pub(super) enum Outcome<R = Payload> {
     /// The instance's reply.
-    Reply(A::Reply),
+    Reply(R),
     /// The instance is not here, and the request can be sent again.
     Elsewhere,
     /// To `GiveUp`: the state, if there was an instance.
@@ -56,11 +53,37 @@ pub(super) enum Outcome<A: KeyActor> {
     Deferred,
 }
 
-impl<A: KeyActor> Message for Order<A> {
-    type Reply = Outcome<A>;
-    const NAME: &'static str = A::NAME;
-    const VERSION: u16 = A::VERSION;
-    const REPEATABLE: bool = A::REPEATABLE;
+impl<R> Order<R> {
+    pub(super) fn map<T>(self, convert: fn(R) -> T) -> Order<T> {
+        match self {
+            Self::Ask(request) => Order::Ask(convert(request)),
+            Self::GiveUp(node) => Order::GiveUp(node),
+            Self::TakeOver(handoff) => Order::TakeOver(handoff),
+            Self::Deliver(request) => Order::Deliver(convert(request)),
+        }
+    }
+
+    pub(super) fn with_borrowed_request(&self) -> Order<&R> {
+        match self {
+            Self::Ask(request) => Order::Ask(request),
+            Self::GiveUp(node) => Order::GiveUp(node.clone()),
+            Self::TakeOver(handoff) => Order::TakeOver(handoff.clone()),
+            Self::Deliver(request) => Order::Deliver(request),
+        }
+    }
+}
+
+impl<R> Outcome<R> {
+    pub(super) fn map<T>(self, convert: fn(R) -> T) -> Outcome<T> {
+        match self {
+            Self::Reply(reply) => Outcome::Reply(convert(reply)),
+            Self::Elsewhere => Outcome::Elsewhere,
+            Self::GaveUp(handoff) => Outcome::GaveUp(handoff),
+            Self::TakenOver => Outcome::TakenOver,
+            Self::Delivered => Outcome::Delivered,
+            Self::Deferred => Outcome::Deferred,
+        }
+    }
 }
 
 /// Asks for permission to start an instance.
@@ -105,6 +128,15 @@ impl Call for Release {
 mod tests {
     use super::*;
     use crate::{core::services::handoff::Handoff, services::calls::encode};
+
+    #[test]
+    fn requests_and_replies_are_pinned() {
+        let orders = [Order::Ask(7), Order::Deliver(7)];
+        let orders = orders.each_ref().map(Order::with_borrowed_request);
+        assert_eq!(serde_json::to_string(&orders).unwrap(), r#"[{"Ask":7},{"Deliver":7}]"#);
+        let outcomes = [Outcome::Reply(7), Outcome::Elsewhere, Outcome::Delivered, Outcome::Deferred];
+        assert_eq!(serde_json::to_string(&outcomes).unwrap(), r#"[{"Reply":7},"Elsewhere","Delivered","Deferred"]"#);
+    }
 
     #[test]
     fn the_wire_form_is_pinned() {

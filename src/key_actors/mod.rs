@@ -12,9 +12,11 @@
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `actor` | the public trait |
+//! | `actor`, `handle` | the public trait and its handle |
+//! | `protocol`, `behavior`, `payload` | hide the actor's types from callers and hosts |
+//! | `observed` | records what the application's actor does |
 //! | `messages` | the messages to an instance's host |
-//! | `handle`, `attempt` | routes requests to an instance |
+//! | `route`, `attempt` | routes requests to an instance |
 //! | `host` | the local keys of one actor type |
 //! | `service` | registers an actor type, and handles its messages |
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
@@ -27,6 +29,7 @@
 
 mod actor;
 mod attempt;
+mod behavior;
 mod driver;
 mod handle;
 mod host;
@@ -35,6 +38,10 @@ mod instance;
 mod legacy;
 mod messages;
 mod mover;
+mod observed;
+mod payload;
+mod protocol;
+mod route;
 mod service;
 mod surrendered;
 

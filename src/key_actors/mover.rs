@@ -6,14 +6,14 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{actor::KeyActor, host::Host};
+use super::host::Host;
 use crate::{core::services::handoff::Place, key::Key};
 
 const CONCURRENT_MOVES: usize = 256;
 /// A move that takes longer, such as that of a busy actor, makes room for another one.
 const SLOW_MOVE: Duration = Duration::from_secs(1);
 
-impl<A: KeyActor> Host<A> {
+impl Host {
     /// Looks at all keys after each change of the members, and when this node departs.
     pub(super) async fn keep_moving(self: Arc<Self>) {
         let departing = &self.home.shared.context.services.departing;

@@ -9,11 +9,13 @@ use futures::{
 use tokio::sync::oneshot;
 
 use super::{
-    actor::{KeyActor, service_id},
+    actor::KeyActor,
+    behavior::Behavior,
     driver::Driver,
-    host::{Host, Make},
+    host::Host,
     instance::Delivery,
     messages::{Claim, Offer, Order, Outcome, Release, TOO_MANY_CALLS},
+    payload::Payload,
 };
 use crate::{
     core::{
@@ -33,48 +35,55 @@ use crate::{
 const QUICK_REPLY: Duration = Duration::from_millis(5);
 
 /// An actor type before its node starts.
-pub(crate) struct ActorType<A: KeyActor> {
-    make: Make<A>,
-    link: Link<Host<A>>,
+pub(crate) struct ActorType {
+    behavior: Arc<dyn Behavior>,
+    link: Link<Host>,
 }
 
-impl<A: KeyActor> ActorType<A> {
-    pub(crate) fn new(make: impl Fn() -> A + Send + Sync + 'static) -> Self {
-        Self { make: Box::new(make), link: Link::default() }
+impl ActorType {
+    pub(crate) fn new<A: KeyActor>(make: impl Fn() -> A + Send + Sync + 'static) -> Self {
+        Self { behavior: Arc::new(make), link: Link::default() }
     }
 }
 
-impl<A: KeyActor> Service for ActorType<A> {
+impl Service for ActorType {
     fn id(&self) -> ServiceId {
-        service_id::<A>()
+        self.behavior.protocol().service_id()
     }
 
     fn register(&self, handlers: Handlers) -> Handlers {
-        let name = self.id().name;
+        let id = self.id();
+        let service = (id.name.as_str(), id.version);
         let link = self.link.clone();
-        let handlers = handlers.on_any_key(move |key, order: Order<A>| match linked(&link) {
-            Ok(host) => host.on_order(key, order),
-            Err(_) => stream::iter([Ok(Outcome::Elsewhere)]).boxed(),
+        let behavior = self.behavior.clone();
+        let handlers = handlers.on_any_key(&self.behavior.protocol().orders, move |key, text, accepted| {
+            let order = behavior.decode_order(text)?;
+            let outcomes = match linked(&link) {
+                Ok(host) => host.on_order(key, order),
+                Err(_) => stream::iter([Ok(Outcome::Elsewhere)]).boxed(),
+            };
+            let behavior = behavior.clone();
+            Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
         });
-        let handlers = serve(handlers, (&name, A::VERSION), &self.link, Host::on_claim);
-        let handlers = serve(handlers, (&name, A::VERSION), &self.link, Host::on_offer);
-        serve(handlers, (&name, A::VERSION), &self.link, Host::on_release)
+        let handlers = serve(handlers, service, &self.link, Host::on_claim);
+        let handlers = serve(handlers, service, &self.link, Host::on_offer);
+        serve(handlers, service, &self.link, Host::on_release)
     }
 
     fn start(self: Box<Self>, home: Home) {
-        let host = Arc::new(Host::new(home, self.make, |host, key, changed| Driver::new(host, key, changed).run()));
+        let host = Arc::new(Host::new(home, self.behavior, |host, key, changed| Driver::new(host, key, changed).run()));
         let _ = self.link.set(Arc::downgrade(&host));
         let context = &host.home.shared.context;
         context.spawn(host.clone().keep_moving());
         context.spawn(host.clone().limit_departure());
-        if Host::<A>::has_state() {
+        if host.has_state {
             context.spawn(host.clone().watch_hosts());
         }
     }
 }
 
-impl<A: KeyActor> Host<A> {
-    fn on_order(self: Arc<Self>, key: Key, order: Order<A>) -> BoxStream<'static, Result<Outcome<A>, BoxError>> {
+impl Host {
+    fn on_order(self: Arc<Self>, key: Key, order: Order) -> BoxStream<'static, Result<Outcome, BoxError>> {
         let only = |outcome| stream::iter([outcome]).boxed();
         let outcomes = async move {
             let (request, confirms) = match order {
@@ -110,7 +119,7 @@ impl<A: KeyActor> Host<A> {
     }
 
     /// Passes `request` to the instance, which is started if necessary. Returns `None` if it is not here.
-    async fn deliver(self: &Arc<Self>, key: &Key, request: A::Request) -> Result<Option<Delivery<A>>, String> {
+    async fn deliver(self: &Arc<Self>, key: &Key, request: Payload) -> Result<Option<Delivery>, String> {
         let (caller, located) = oneshot::channel();
         self.with_entry(key, |entry| match &entry.instance {
             Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
@@ -133,9 +142,10 @@ impl<A: KeyActor> Host<A> {
         if claim.group != self.group().digest {
             return Vote::Busy;
         }
+        let own = self.protocol.version();
         let keeps_version =
-            claim.version != A::VERSION && !matches!(self.place(&key), Place::At(_, version) if version != A::VERSION);
-        if let Some((host, number)) = claim.from.clone().filter(|_| Self::has_state()) {
+            claim.version != own && !matches!(self.place(&key), Place::At(_, version) if version != own);
+        if let Some((host, number)) = claim.from.clone().filter(|_| self.has_state) {
             self.silences().note_claim(host, number);
         }
         if let Some(entry) = self.entries().get_mut(&key) {
@@ -157,10 +167,9 @@ impl<A: KeyActor> Host<A> {
     async fn on_offer(self: Arc<Self>, key: Key, offer: Offer) -> Verdict {
         self.with_entry(&key, |entry| {
             entry.changed.notify_one();
-            entry.slot.offered(
-                offer.fence,
-                if Self::has_state() { MeetingRule::BothStates } else { MeetingRule::HigherFence },
-            )
+            entry
+                .slot
+                .offered(offer.fence, if self.has_state { MeetingRule::BothStates } else { MeetingRule::HigherFence })
         })
     }
 

@@ -55,10 +55,47 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     const REPEATABLE: bool = false;
 }
 
-/// The path that stands for a type of messages.
-pub(crate) fn path_of<M: Message>() -> String {
-    const { assert!(is_name(M::NAME.as_bytes()), "names of messages are letters, digits, `.`, `-` and `_`") };
-    format!("/{}/{}", M::NAME, M::VERSION)
+/// Decodes a handler's result, without its delimiter.
+type DecodeReply<R> = fn(&[u8]) -> Result<Result<R, String>, String>;
+
+/// A type of messages as a value, for code that is compiled once for many of them. `R` is the reply.
+pub(crate) struct MessageType<R> {
+    pub(crate) name: &'static str,
+    pub(crate) version: u16,
+    pub(crate) is_repeatable: bool,
+    decode_reply: DecodeReply<R>,
+}
+
+impl<R> MessageType<R> {
+    /// Checks the name. Call it in a `const` block, so that a bad one does not compile.
+    pub(crate) const fn new(
+        name: &'static str,
+        version: u16,
+        is_repeatable: bool,
+        decode_reply: DecodeReply<R>,
+    ) -> Self {
+        assert!(is_name(name.as_bytes()), "names of messages are letters, digits, `.`, `-` and `_`");
+        Self { name, version, is_repeatable, decode_reply }
+    }
+
+    pub(crate) fn path(&self) -> String {
+        format!("/{}/{}", self.name, self.version)
+    }
+
+    /// Decodes one whole reply, with its delimiter.
+    pub(crate) fn reply(&self, line: &[u8]) -> Result<Result<R, String>, String> {
+        let start = if message::is_cbor(line) { 1 + size_of::<u32>() } else { 0 };
+        (self.decode_reply)(line.get(start..).unwrap_or_default())
+    }
+
+    /// Decodes the replies in a response.
+    pub(crate) fn replies(&self, body: Body) -> impl Stream<Item = Result<Result<R, String>, BoxError>> + use<R> {
+        replies(body, self.decode_reply)
+    }
+}
+
+pub(crate) fn type_of<M: Message>() -> &'static MessageType<M::Reply> {
+    &const { MessageType::new(M::NAME, M::VERSION, M::REPEATABLE, message::decode) }
 }
 
 pub(crate) const fn is_name(name: &[u8]) -> bool {
@@ -146,7 +183,7 @@ impl Handlers {
     /// # Panics
     /// There is a handler for the type already.
     #[must_use]
-    pub fn on_stream<M, S>(mut self, handle: impl Fn(Key, M) -> S + Send + Sync + 'static) -> Self
+    pub fn on_stream<M, S>(self, handle: impl Fn(Key, M) -> S + Send + Sync + 'static) -> Self
     where
         M: Message,
         S: Stream<Item = Result<M::Reply, BoxError>> + Send + 'static,
@@ -156,11 +193,14 @@ impl Handlers {
             let handle = handle.clone();
             let message = message::decode::<M>(text)?;
             let replies = stream::once(async move { handle(key, message) }).flatten();
-            let lines = AssertUnwindSafe(replies.map(move |reply| line(reply, accepted))).catch_unwind();
-            Ok(lines.map(|line| line.unwrap_or_else(|_| failure(PANICKED)).into()).boxed())
+            Ok(catch_panics(replies.map(move |reply| reply_line(reply, accepted))))
         };
-        let before = self.0.insert(path_of::<M>(), Handler { answer: Arc::new(handler), needs_data: true });
-        assert!(before.is_none(), "two handlers for version {} of {}", M::VERSION, M::NAME);
+        self.with(type_of::<M>(), Handler { answer: Arc::new(handler), needs_data: true })
+    }
+
+    fn with<R>(mut self, message: &MessageType<R>, handler: Handler) -> Self {
+        let before = self.0.insert(message.path(), handler);
+        assert!(before.is_none(), "two handlers for version {} of {}", message.version, message.name);
         self
     }
 
@@ -179,15 +219,17 @@ impl Handlers {
         self.0.get(path).is_some_and(|handler| !handler.needs_data)
     }
 
-    /// As [`Handlers::on_stream`], also at nodes without data of the key.
-    pub(crate) fn on_any_key<M, S>(self, handle: impl Fn(Key, M) -> S + Send + Sync + 'static) -> Self
+    /// Registers a handler that decodes its messages itself, and returns [lines](reply_line). It needs no data of the key.
+    pub(crate) fn on_any_key<R, S>(
+        self,
+        message: &MessageType<R>,
+        handle: impl Fn(Key, &[u8], Accepted) -> Result<S, String> + Send + Sync + 'static,
+    ) -> Self
     where
-        M: Message,
-        S: Stream<Item = Result<M::Reply, BoxError>> + Send + 'static,
+        S: Stream<Item = Vec<u8>> + Send + 'static,
     {
-        let mut handlers = self.on_stream(handle);
-        handlers.0.entry(path_of::<M>()).and_modify(|handler| handler.needs_data = false);
-        handlers
+        let answer = move |key, text: &[u8], accepted| handle(key, text, accepted).map(catch_panics);
+        self.with(message, Handler { answer: Arc::new(answer), needs_data: false })
     }
 
     /// Returns whether the handler for this path runs only on holders. Any node can report a missing handler.
@@ -249,9 +291,19 @@ pub(crate) fn refusal(status: StatusCode, text: String) -> Response<Body> {
     response
 }
 
+/// Ends `lines` with an error if their handler panics.
+fn catch_panics(lines: impl Stream<Item = Vec<u8>> + Send + 'static) -> BoxStream<'static, Bytes> {
+    let lines = AssertUnwindSafe(lines).catch_unwind();
+    lines.map(|line| line.unwrap_or_else(|_| failure(PANICKED)).into()).boxed()
+}
+
 /// Encodes a handler's result, with its delimiter.
-fn line<R: Serialize + DeserializeOwned>(reply: Result<R, BoxError>, accepted: Accepted) -> Vec<u8> {
-    match message::encode(&reply.map_err(|error| error.to_string()), accepted, REPLY_BYTES_MAX) {
+pub(crate) fn reply_line<R: Serialize + DeserializeOwned>(reply: Result<R, BoxError>, accepted: Accepted) -> Vec<u8> {
+    delimit(message::encode(&reply.map_err(|error| error.to_string()), accepted, REPLY_BYTES_MAX))
+}
+
+fn delimit(encoded: Result<Bytes, String>) -> Vec<u8> {
+    match encoded {
         Ok(cbor) if message::is_cbor(&cbor) => [&[0][..], &(cbor.len() as u32).to_be_bytes(), &cbor].concat(),
         Ok(json) => {
             let mut line = Vec::from(json);
@@ -266,29 +318,24 @@ fn failure(reason: &str) -> Vec<u8> {
     format!("{}\n", serde_json::json!({ "Err": reason })).into()
 }
 
-/// Decodes one whole reply, with its delimiter.
-pub(crate) fn reply<R: DeserializeOwned>(line: &[u8]) -> Result<Result<R, String>, String> {
-    message::decode(if message::is_cbor(line) { line.get(1 + size_of::<u32>()..).unwrap_or_default() } else { line })
-}
-
 /// Decodes the replies in a response.
 ///
 /// # Errors
 /// The response was interrupted or is malformed.
-pub(crate) fn replies<R: DeserializeOwned>(body: Body) -> impl Stream<Item = Result<Result<R, String>, BoxError>> {
+fn replies<R>(body: Body, decode: DecodeReply<R>) -> impl Stream<Item = Result<Result<R, String>, BoxError>> {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
-    stream::try_unfold(reader, |mut reader| async move {
+    stream::try_unfold(reader, move |mut reader| async move {
         let mut line = Vec::new();
         if message::is_cbor(reader.fill_buf().await?) {
             reader.consume(1);
             let length = u64::from(reader.read_u32().await?).min(REPLY_BYTES_MAX as u64);
             (&mut reader).take(length).read_to_end(&mut line).await?;
-            return Ok(Some((message::decode(&line)?, reader)));
+            return Ok(Some((decode(&line)?, reader)));
         }
         (&mut reader).take(REPLY_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line).await?;
         match line.pop() {
             None => Ok(None),
-            Some(b'\n') => Ok(Some((serde_json::from_slice(&line)?, reader))),
+            Some(b'\n') => Ok(Some((decode(&line)?, reader))),
             Some(_) => Err(format!("a reply of {} bytes is truncated", line.len() + 1).into()),
         }
     })

@@ -77,7 +77,7 @@ pub(crate) use self::{
     errors::is_shortage,
     freshness::{FRESH, REVOKED},
     header_names::BLOCK_MAP,
-    messages::{CBOR, ToHandler, Unhandled, is_name, path_of, refusal, replies, reply},
+    messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, type_of},
     mount::{
         Answer, Cluster, FallbackKind, Feature, FetchQuota, HEADER, MountError, OriginProbe, OriginState,
         OriginVerdict, Presence, QUERY, Report, Setting,
