@@ -23,6 +23,20 @@
 //!
 //! The nodes run unchanged; only `World` is replaced, and below it the C library's randomness and
 //! clocks.
+//!
+//! # Features
+//!
+//! All are on by default. [`App`] needs none, and its seeds give the same runs with and without them.
+//!
+//! | feature | enables |
+//! | --- | --- |
+//! | `gateway` | the nodes' HTTP servers, for [`Simulation`] and [`run()`] |
+//! | `sources` | also scripts with `data.git` or `data.files` |
+//! | `apps` | also scripts with a built-in `app` |
+//! | `cli` | also the `datad-sim` program |
+
+// Some shared code is used only by optional features.
+#![cfg_attr(not(feature = "apps"), allow(dead_code))]
 
 #[cfg(not(any(tokio_unstable, doc)))]
 compile_error!(
@@ -32,6 +46,7 @@ compile_error!(
 );
 
 mod app;
+#[cfg(feature = "apps")]
 mod apps;
 pub mod cluster;
 pub mod custom;

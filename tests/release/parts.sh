@@ -69,10 +69,22 @@ builds() {
   for feature in gateway metrics git files exec otlp etcd postgres cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
   done
+  for feature in '' gateway sources apps; do
+    cargo clippy --quiet -p datad-sim --no-default-features --features "$feature" -- -D warnings
+  done
   oldest=$(sed -nE 's/^rust-version = "(.*)"$/\1/p' Cargo.toml)
   toolchain=$PWD/target/rust-$oldest
   [ -x "$toolchain/bin/cargo" ] || micromamba create --quiet --yes --prefix "$toolchain" --channel conda-forge "rust=$oldest"
   PATH=$toolchain/bin:$PATH cargo check --quiet "${all[@]}"
+}
+
+# An application's seed is the same run with and without the simulator's features.
+bare-simulator() {
+  build_tests
+  full=$(run_tests long --no-capture -E 'package(datad-sim) & binary(builds)' | grep -o 'seed .* repeats .*')
+  bare=$(cargo test --quiet --target-dir target/check --profile dev -p datad-sim --no-default-features --test builds -- --nocapture |
+    grep -o 'seed .* repeats .*')
+  diff <(echo "$full") <(echo "$bare")
 }
 
 # The public API, compared with the last release.

@@ -5,9 +5,14 @@ use std::{collections::BTreeSet, process::Command};
 
 /// The crates of the library with these features alone.
 fn crates(features: &str) -> BTreeSet<String> {
+    crates_of("datad-gossip", features)
+}
+
+fn crates_of(package: &str, features: &str) -> BTreeSet<String> {
     let tree = ["tree", "--offline", "--locked", "--edges", "normal", "--prefix", "none", "--format", "{p}"];
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(tree).args(["--no-default-features", "--features", features]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    cargo.args(["--package", package]);
     let output = cargo.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
@@ -56,5 +61,14 @@ fn each_feature_brings_what_it_needs_alone() {
     ] {
         let expected: BTreeSet<&str> = own.iter().copied().chain(web).collect();
         assert_eq!(dear(feature).into_iter().collect::<BTreeSet<_>>(), expected, "{feature}");
+    }
+}
+
+#[test]
+fn the_simulator_alone_brings_no_http_and_no_command_line() {
+    let found = crates_of("datad-sim", "");
+    assert!(found.contains("datad-gossip"), "{found:?}");
+    for name in ["axum", "clap", "hyper", "mimalloc", "object_store", "reqwest"] {
+        assert!(!found.contains(name), "{name}");
     }
 }

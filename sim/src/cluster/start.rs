@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use datad_gossip::{
-    Client, Credentials, Node, StartError, config::NodeConfig, gateway::Gateway, key::NodeName, provider::Provider,
-};
+#[cfg(feature = "gateway")]
+use datad_gossip::{Client, gateway::Gateway};
+use datad_gossip::{Credentials, Node, StartError, config::NodeConfig, key::NodeName, provider::Provider};
 use futures::FutureExt;
 use rand::Rng;
 use tokio::sync::mpsc;
@@ -127,7 +127,12 @@ impl Cluster {
         let is_over = self.is_over.subscribe();
         let node = Slot::default();
         let started = node.clone();
+        #[cfg_attr(not(feature = "gateway"), expect(unused_variables, reason = "nothing accepts connections"))]
         let (front, connections) = mpsc::channel(1);
+        // An application gets no HTTP requests. Without a gateway, its runs are the same in all builds.
+        #[cfg(feature = "gateway")]
+        let has_gateway = self.deployment.is_none();
+        #[cfg(feature = "gateway")]
         let new_keys = self.client_new_keys;
         let (app, launch) = match self.deployment.as_mut().filter(|_| machine.is_node) {
             Some(deployment) => {
@@ -143,9 +148,12 @@ impl Cluster {
         process.spawn(async move {
             let node = launch.await;
             if let Ok(node) = &node {
-                let gateway = gateway(node.client());
-                gateway.limit_clients(None, Some(new_keys).filter(|new_keys| *new_keys > 0));
-                tokio::spawn(gateway.serve_accepted(connections, std::future::pending()));
+                #[cfg(feature = "gateway")]
+                if has_gateway {
+                    let gateway = gateway(node.client());
+                    gateway.limit_clients(None, Some(new_keys).filter(|new_keys| *new_keys > 0));
+                    tokio::spawn(gateway.serve_accepted(connections, std::future::pending()));
+                }
                 if let Some(work) = work {
                     tokio::spawn(until_over(work(number, node.client()), is_over));
                 }
@@ -234,6 +242,7 @@ impl Cluster {
 }
 
 /// The HTTP interface of a node.
+#[cfg(feature = "gateway")]
 fn gateway(client: Client) -> Gateway {
     Gateway::builder(client).admin_token(ADMIN_TOKEN).client_idle_timeout(CLIENT_PATIENCE).build()
 }

@@ -17,12 +17,6 @@ use datad_gossip::{
 use http::{HeaderValue, Request, Response, StatusCode, header};
 
 use super::{upstream::Upstream, web};
-use crate::script::OTHER_KEYS;
-
-/// Returns the lifetime that the web server states for `key`, if the script has a mirror.
-pub(crate) fn lifetime(ages_ms: &BTreeMap<String, u64>, key: &Key) -> Option<Duration> {
-    Some(Duration::from_secs(ages_ms.get(key.as_str()).unwrap_or(ages_ms.get(OTHER_KEYS)?) / 1_000))
-}
 
 /// Returns the number of the version that a block map stands for. The map ends with the file's `ETag`.
 pub(super) fn version_in_map(stored: &[u8]) -> Option<usize> {
@@ -80,7 +74,7 @@ impl Transport for WebOrigin {
             return Ok(status(StatusCode::PRECONDITION_FAILED));
         }
         let mut response = web::respond(&value, &tag, request.headers(), false, Duration::ZERO);
-        let max_age = format!("max-age={}", lifetime(&self.ages_ms, &key).unwrap_or_default().as_secs());
+        let max_age = format!("max-age={}", web::lifetime(&self.ages_ms, &key).unwrap_or_default().as_secs());
         response.headers_mut().insert(header::CACHE_CONTROL, max_age.try_into().expect("a valid header"));
         response.headers_mut().insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         Ok(response)

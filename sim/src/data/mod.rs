@@ -3,11 +3,14 @@
 
 pub mod builtin;
 pub mod custom;
+#[cfg(feature = "sources")]
 pub mod files;
+#[cfg(feature = "sources")]
 pub mod git;
+#[cfg(feature = "sources")]
 pub(crate) mod mirror;
 pub mod upstream;
-mod web;
+pub(crate) mod web;
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,13 +1,18 @@
 //! Values as a web server sends them.
 
-use std::{io, ops::Range, time::Duration};
+use std::{collections::BTreeMap, io, ops::Range, time::Duration};
 
 use bytes::Bytes;
-use datad_gossip::provider::{Body, body, empty};
+use datad_gossip::{
+    key::Key,
+    provider::{Body, body, empty},
+};
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http_body::Frame;
 use http_body_util::StreamBody;
-use hyper::body::Frame;
+
+use crate::script::OTHER_KEYS;
 
 /// Largest piece of a value that a node sends at once.
 const PIECE_BYTES: usize = 10_000;
@@ -54,4 +59,9 @@ fn part(range: &HeaderValue, length: usize) -> Option<Range<usize>> {
     let first: usize = first.parse().ok().filter(|first| *first < length)?;
     let end = last.parse().map_or(length, |last: usize| length.min(last + 1));
     (first < end).then_some(first..end)
+}
+
+/// Returns the lifetime that the web server states for `key`, if the script has a mirror.
+pub(crate) fn lifetime(ages_ms: &BTreeMap<String, u64>, key: &Key) -> Option<Duration> {
+    Some(Duration::from_secs(ages_ms.get(key.as_str()).unwrap_or(ages_ms.get(OTHER_KEYS)?) / 1_000))
 }

@@ -21,11 +21,10 @@ use futures::stream::BoxStream;
 use http::{Request, Response, request::Parts};
 
 use super::Oracle;
+#[cfg(feature = "sources")]
+use crate::data::mirror::blocks_of;
 use crate::{
-    data::{
-        builtin::{ANY_AGE, MAX_AGE},
-        mirror::blocks_of,
-    },
+    data::builtin::{ANY_AGE, MAX_AGE},
     machine::trap::Trap,
     model::{Moment, Violation},
 };
@@ -151,9 +150,11 @@ impl Provider for Watched {
         let reason = context.reason();
         let is_fetch = context.peers().is_empty();
         let mut guard = self.oracle.begin(self.machine, key, self.parent_of(key).as_ref(), &context);
+        #[cfg(feature = "sources")]
         let blocks = blocks_of(&*self.inner, key).await;
         let outcome = self.inner.update(key, context).await;
         self.oracle.ended(&mut guard, reason, &outcome);
+        #[cfg(feature = "sources")]
         if is_fetch && outcome.is_ok() && blocks != blocks_of(&*self.inner, key).await {
             // The node that replaces a file forgets its old blocks, as a client would.
             let truth = &mut *self.oracle.truth();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use datad_gossip::key::Key;
 
-use super::front::Received;
+use super::received::Received;
 use crate::{invariants::s21_answered_soon::Way, model::RequestKind};
 
 /// A request, in progress or ended.

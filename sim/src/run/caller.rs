@@ -12,9 +12,11 @@ use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::BodyExt;
 use tower::ServiceExt;
 
+#[cfg(feature = "gateway")]
+use super::front;
 use super::{
     counters::Counters,
-    front::{self, Received, STEADY},
+    received::{Received, STEADY, note},
 };
 use crate::{
     cluster::{Cluster, Front},
@@ -31,6 +33,7 @@ const READER_PAUSE: Duration = Duration::from_millis(150);
 const SKIPPED_BYTES: usize = 700;
 
 /// `request`: what gets the data, for the kinds that want it. `replicas`: the number in a pin.
+#[cfg_attr(not(feature = "gateway"), expect(unused_variables, reason = "only HTTP clients use `front`"))]
 pub(super) async fn answer(
     client: Client,
     (front, counters): (&Front, &Counters),
@@ -40,15 +43,25 @@ pub(super) async fn answer(
     received: &Received,
 ) -> Answer {
     match kind {
+        #[cfg(feature = "gateway")]
         K::Http1 | K::HttpAtLeast | K::HttpNewest | K::HttpAwaited => front::get(front, request, false, received).await,
+        #[cfg(feature = "gateway")]
         K::Http2 => front::get(front, request, true, received).await,
+        #[cfg(feature = "gateway")]
         K::HttpIfChanged => front::get_if_changed(front, request).await,
+        #[cfg(feature = "gateway")]
         K::HttpSteady => front::get_steadily(front, request, received).await,
+        #[cfg(feature = "gateway")]
         K::HttpStalled => front::stall(front, request, received).await,
+        #[cfg(feature = "gateway")]
         K::HttpGivenUp => front::give_up(front, request, id).await,
+        #[cfg(feature = "gateway")]
         K::HttpHeeding => front::heed(front, &key, id).await,
+        #[cfg(feature = "gateway")]
         K::HttpReady => front::ready(front).await,
+        #[cfg(feature = "gateway")]
         K::HttpPush => front::push(front, &key).await,
+        #[cfg(feature = "gateway")]
         K::HttpBroken => front::send_broken(front, &key, id).await,
         K::Get | K::Once => get(client, key, request, received, 0, Duration::ZERO).await,
         K::GetWrongPath => match get(client, key, request, received, 0, Duration::ZERO).await {
@@ -67,6 +80,8 @@ pub(super) async fn answer(
         }
         K::Unpin => recorded(&client, &key, false, client.unpin(&key)).await,
         K::Forget => recorded(&client, &key, false, client.forget(&key)).await,
+        #[cfg(not(feature = "gateway"))]
+        _ => Answer::BrokenOff("datad-sim lacks its feature `gateway`".to_owned()),
     }
 }
 
@@ -129,7 +144,7 @@ async fn get(
             Box::pin(get(client, key, whole, received, 0, pause)).await
         }
         Ok(response) => {
-            front::note(received, response.headers());
+            note(received, response.headers());
             let status = response.status();
             let mut body = response.into_body();
             let mut bytes = BytesMut::new();

@@ -6,14 +6,13 @@ use datad_gossip::{
 };
 use rand::Rng;
 
+#[cfg(feature = "sources")]
+use crate::data::{files::FileCaches, git::Mirrors, mirror::WebOrigin};
 use crate::{
     cluster::rng,
     data::{
         Data,
         builtin::{Builtin, Habits},
-        files::FileCaches,
-        git::Mirrors,
-        mirror::WebOrigin,
         upstream::Upstream,
     },
     machine::disk::SimDisk,
@@ -28,11 +27,13 @@ pub(super) fn builtin(script: &Script, seed: u64, disks: &[SimDisk], clock: &Clo
     let script::Data { disk_bytes, vouches, fetch_long, scan_pause, read_pause, answer_pause, remove_max, .. } =
         script.data;
     let upstream = Upstream::new(rng(seed, 5).next_u64(), &keys, &script.data, clock.clone());
+    #[cfg(feature = "sources")]
     if script.data.git {
         let mirrors = Mirrors::new(upstream, disks.to_vec(), clock.clone());
         owned(script, &keys, |machine, key| mirrors.place(machine, key));
         return Box::new(mirrors);
     }
+    #[cfg(feature = "sources")]
     if script.data.files {
         let web = || WebOrigin { upstream: upstream.clone(), ages_ms: script.data.max_age_ms.clone() };
         let caches = FileCaches::new(upstream.clone(), script.data.is_mirror().then(web), disks.to_vec());

@@ -2,20 +2,13 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{
-        OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
     time::Duration,
 };
 
 use bytes::Bytes;
-use datad_gossip::{
-    key::Key,
-    provider::{VALIDATION, VERSION},
-};
+use datad_gossip::key::Key;
 use futures::StreamExt;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::{
     body::{Body, Frame, Incoming},
@@ -27,30 +20,17 @@ use tokio::{
     time::Instant,
 };
 
+use super::received::{Received, STEADY, note, retry_after};
 use crate::{
     cluster::{ADMIN_TOKEN, Front},
     model::Answer,
 };
 
-/// What a client has received of a response so far.
-#[derive(Debug, Default)]
-pub(super) struct Received {
-    /// What the head says of the version of the data, once it is there.
-    pub(super) version: OnceLock<Option<HeaderValue>>,
-    /// The validation header, if the response has one.
-    pub(super) validation: OnceLock<String>,
-    /// When the client is to ask again.
-    pub(super) retry_after: OnceLock<Duration>,
-    /// Whether the head or a piece has arrived since the last check.
-    pub(super) has_moved: AtomicBool,
-}
-
 /// Bytes that a stream has room for while its reader does not read.
 const STREAM_BYTES: usize = 64 << 10;
 /// Where nearly all clients seem to come from.
 const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 40_000);
-/// How long a slow but steady client reads slowly, and its pause after each piece of 8 KiB.
-pub(super) const STEADY: Duration = Duration::from_secs(25);
+/// The pause of a slow but steady client after each piece of 8 KiB.
 const STEADY_PAUSE: Duration = Duration::from_secs(2);
 const PIECE_BYTES: usize = 8 << 10;
 /// How long a client that stands still reads nothing.
@@ -184,22 +164,6 @@ pub(super) async fn ready(front: &Front) -> Answer {
         },
         Err(error) => Answer::BrokenOff(error),
     }
-}
-
-/// Notes that the head of a response is there.
-pub(super) fn note(received: &Received, fields: &HeaderMap) {
-    let _ = received.version.set(fields.get(VERSION).cloned());
-    if let Some(mark) = fields.get(VALIDATION) {
-        let _ = received.validation.set(mark.to_str().unwrap_or_default().to_owned());
-    }
-    if let Some(after) = retry_after(fields) {
-        let _ = received.retry_after.set(after);
-    }
-    received.has_moved.store(true, Ordering::Relaxed);
-}
-
-fn retry_after(fields: &HeaderMap) -> Option<Duration> {
-    fields.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
 }
 
 /// Sends a request for `key` whose body breaks off, is damaged or stands still; `number` determines

@@ -10,7 +10,7 @@ use crate::{
     cluster::Cluster,
     data::{
         builtin::{ANY_AGE, MAX_AGE},
-        mirror,
+        web,
     },
     invariants::s35_max_age,
     model::{RequestKind, Violation},
@@ -38,7 +38,7 @@ pub(super) fn plan(
     let stated = ages_ms.get(key.as_str()).filter(|_| kind == HttpNewest && cluster.data.upstream().is_some());
     let possible = wishes::possible(cluster, has_provider, kind);
     // The clients of a mirror use its gateway, and each read is subject to expiry.
-    match mirror::lifetime(ages_ms, key).filter(|_| possible.is_read() || kind == HttpNewest) {
+    match web::lifetime(ages_ms, key).filter(|_| possible.is_read() || kind == HttpNewest) {
         Some(lifetime) if lifetime >= LASTING => (None, Http1, Http1),
         Some(lifetime) => (Some(lifetime), HttpNewest, Http1),
         None => stated.map_or((None, possible, possible), |ms| (Some(Duration::from_millis(*ms)), kind, Get)),

@@ -26,6 +26,7 @@ mod claims;
 mod counters;
 mod data;
 mod faults;
+#[cfg(feature = "gateway")]
 mod front;
 pub mod history;
 mod lasting;
@@ -36,6 +37,7 @@ pub mod own;
 mod policies;
 mod promises;
 pub mod pushes;
+mod received;
 mod recovery;
 pub mod report;
 pub mod requests;
@@ -76,8 +78,10 @@ use self::{
     states::States,
     thread::{on_fresh_thread, patience},
 };
+#[cfg(feature = "apps")]
+use crate::apps;
+pub use crate::{cluster, oracle::probes};
 use crate::{
-    apps,
     cluster::{Cluster, Deployment, Parts, rng},
     data::{Data, custom::Custom},
     env::{Application, Surroundings, logs},
@@ -92,7 +96,6 @@ use crate::{
     script::{self, ETCD_MEMBERS, Script, recorded::Costs},
     trace::{Keep, Trace},
 };
-pub use crate::{cluster, oracle::probes};
 
 /// How long the core has to be healthy again after the last fault.
 const HEALING: Duration = Duration::from_secs(90);
@@ -111,7 +114,8 @@ static WARM: OnceLock<()> = OnceLock::new();
 /// process: the first call in a process makes a short run before.
 ///
 /// # Panics
-/// The script was not checked, or the simulator is broken. Panics of nodes are violations.
+/// The script was not checked or needs a [feature](crate#features) that is off, or the simulator is broken.
+/// Panics of nodes are violations.
 #[must_use]
 pub fn run(options: &Options) -> Outcome {
     run_with(options, None)
@@ -120,11 +124,27 @@ pub fn run(options: &Options) -> Outcome {
 /// Like [`run`]. The nodes run `application` instead of a provider, if there is one.
 #[expect(clippy::disallowed_methods, reason = "the real duration is for people, and decides nothing")]
 pub(crate) fn run_with(options: &Options, application: Option<&Application>) -> Outcome {
+    if let Some(feature) = missing_feature(options).filter(|_| application.is_none()) {
+        panic!("this run needs the feature `{feature}` of datad-sim; enable it in Cargo.toml");
+    }
     warm_up();
     let began = RealInstant::now();
     let mut outcome = on_own_thread(options, application.cloned());
     outcome.wall_time = began.elapsed();
     outcome
+}
+
+/// Returns the feature that this build lacks for a run without the user's application.
+fn missing_feature(options: &Options) -> Option<&'static str> {
+    let script = &options.script;
+    let (feature, is_enabled) = if script.app.is_some() {
+        ("apps", cfg!(feature = "apps"))
+    } else if options.own.data.is_none() && (script.data.git || script.data.files) {
+        ("sources", cfg!(feature = "sources"))
+    } else {
+        ("gateway", cfg!(feature = "gateway"))
+    };
+    (!is_enabled).then_some(feature)
 }
 
 /// Initializes the process-wide state of libraries, so that it cannot affect a run. [`run`] does this itself.
@@ -134,7 +154,8 @@ pub fn warm_up() {
 
 fn warm_up_libraries() {
     // Each kind of data and of coordination has libraries of its own.
-    for (git, etcd, files) in [(false, false, false), (true, false, false), (false, true, true)] {
+    let has_sources = cfg!(feature = "sources");
+    for (git, etcd, files) in [(false, false, false), (has_sources, false, false), (false, true, has_sources)] {
         let lasts = Duration::from_millis(500);
         let mut script = script::draw::draw(0, &script::draw::Shape { nodes: 2, lasts, git, etcd, dense: false });
         script.data.keys = 2;
@@ -168,6 +189,7 @@ fn on_seeded_thread<T: Send + 'static>(
         panics::collect();
         let _listening = (options.decisions || options.coverage.is_some()).then(decisions::listen);
         let clock = Clock::new(now_ns);
+        #[cfg(feature = "apps")]
         let application = application.or_else(|| Some(apps::builtin(options.script.app?, &options.script)));
         let shows_logs = application.is_some() && options.keep == Keep::Story && !options.decisions;
         let _logging = shows_logs.then(logs::collect);

@@ -111,7 +111,8 @@ impl Default for Script {
 }
 
 /// An application that checks the guarantees of the library.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum BuiltinApp {
@@ -126,11 +127,12 @@ pub enum BuiltinApp {
 }
 
 impl BuiltinApp {
+    const ALL: [Self; 4] = [Self::Cache, Self::Carts, Self::Durable, Self::Packages];
+
     /// Returns the application that a standard sweep runs for this seed, if any.
     #[must_use]
     pub fn of_seed(seed: u64) -> Option<Self> {
-        let all = <Self as clap::ValueEnum>::value_variants();
-        (seed % 10 == 8).then(|| all[(seed / 10) as usize % all.len()])
+        (seed % 10 == 8).then(|| Self::ALL[(seed / 10) as usize % Self::ALL.len()])
     }
 }
 
