@@ -23,7 +23,7 @@ const USUAL_CAUSES: &str = "The usual causes:
   - threads, including spawn_blocking and tokio::fs
   - real files, sockets or processes
   - an order or a hash that depends on memory addresses, as with ahash and foldhash";
-pub(crate) const UNSUPPORTED: &str = "datad-sim: runs repeat only on Linux for x86-64. Here a failure is real, but its seed may \
+pub(crate) const UNSUPPORTED: &str = "datad-sim: runs repeat only on Linux for x86-64 and ARM64. Here a failure is real, but its seed may \
     not show it again. Use a container or a virtual machine to debug it.";
 
 /// Returns the seed that the user has chosen.

@@ -5,11 +5,15 @@
 use std::{
     fs::{self, File, Permissions},
     io,
-    os::{fd::AsRawFd, unix::fs::PermissionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{PermissionsExt, symlink},
+    },
     path::{Path, PathBuf},
 };
 
 use anyhow::Context;
+use tempfile::TempDir;
 use tokio::net::UnixListener;
 
 use super::secret;
@@ -19,7 +23,7 @@ pub(crate) const TOKEN: &str = "admin.token";
 pub(crate) const SOCKET: &str = "admin.sock";
 
 /// Longest path that fits into a socket's address.
-const ADDRESS_BYTES_MAX: usize = 107;
+const ADDRESS_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 /// Returns the configured admin token file, or else the one in `data`, which is generated if missing.
 pub(crate) fn token_file(data: &Path, configured: Option<&Path>) -> anyhow::Result<PathBuf> {
@@ -54,19 +58,32 @@ pub(crate) fn listen(data: &Path) -> anyhow::Result<UnixListener> {
 pub(crate) struct ShortPath {
     pub(crate) path: PathBuf,
     _folder: Option<File>,
+    _link: Option<TempDir>,
 }
 
 impl ShortPath {
     pub(crate) fn of(path: &Path) -> io::Result<Self> {
+        Self::through(Path::new("/proc/self/fd"), path)
+    }
+
+    /// Reaches the folder of `path` through `descriptors` if those exist, and otherwise through a temporary symlink.
+    fn through(descriptors: &Path, path: &Path) -> io::Result<Self> {
         if path.as_os_str().len() <= ADDRESS_BYTES_MAX {
-            return Ok(Self { path: path.to_owned(), _folder: None });
+            return Ok(Self { path: path.to_owned(), _folder: None, _link: None });
         }
         let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidFilename.into());
         };
-        let folder = File::open(folder)?;
-        let path = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())).join(name);
-        Ok(Self { path, _folder: Some(folder) })
+        if descriptors.is_dir() {
+            let folder = File::open(folder)?;
+            let path = descriptors.join(folder.as_raw_fd().to_string()).join(name);
+            return Ok(Self { path, _folder: Some(folder), _link: None });
+        }
+        // `TMPDIR` may be too long itself.
+        let private = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir_in("/tmp")?;
+        let link = private.path().join("data");
+        symlink(folder.canonicalize()?, &link)?;
+        Ok(Self { path: link.join(name), _folder: None, _link: Some(private) })
     }
 }
 
@@ -84,6 +101,20 @@ mod tests {
         let token = secret::read(&made).unwrap();
         assert_eq!(secret::read(&token_file(data.path(), None).unwrap()).unwrap(), token);
         assert_eq!(token.len(), 64);
+    }
+
+    #[tokio::test]
+    async fn a_long_socket_path_works_without_proc() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("x".repeat(ADDRESS_BYTES_MAX));
+        fs::create_dir(&data).unwrap();
+        let _listener = listen(&data).unwrap();
+        let short = ShortPath::through(&root.path().join("absent"), &data.join(SOCKET)).unwrap();
+        let alias = short.path.clone();
+        tokio::net::UnixStream::connect(&alias).await.unwrap();
+        drop(short);
+        assert!(!alias.exists());
+        assert!(data.join(SOCKET).exists());
     }
 
     #[tokio::test]

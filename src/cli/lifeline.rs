@@ -16,7 +16,7 @@ use std::{
     fs::{self, File},
     io::{self, Read},
     os::unix::process::ExitStatusExt,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, ExitCode, ExitStatus},
 };
 
@@ -52,6 +52,15 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Returns a path to this executable. With `/proc`, that survives an upgrade of its file.
+pub(super) fn this_program() -> Option<PathBuf> {
+    link_or_executable(Path::new("/proc/self/exe"))
+}
+
+fn link_or_executable(link: &Path) -> Option<PathBuf> {
+    if link.exists() { Some(link.to_owned()) } else { std::env::current_exe().ok() }
+}
+
 fn run(lifeline: &OsString, program: &mut Command) -> io::Result<ExitStatus> {
     // If the node has already exited, the first read returns EOF.
     let mut lifeline = reopen(lifeline)?;
@@ -79,4 +88,15 @@ fn exit_like(status: ExitStatus) -> ExitCode {
         let _ = kill_process(getpid(), signal);
     }
     ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(CANNOT_START))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_supervisor_is_found_without_proc() {
+        let empty = tempfile::tempdir().unwrap();
+        assert!(link_or_executable(&empty.path().join("exe")).unwrap().is_file());
+    }
 }

@@ -19,6 +19,8 @@ const PER_CONNECTION: u64 = 2;
 /// The default limits of the gateway and the git provider.
 const CONNECTIONS_MAX: u64 = 16_384;
 const EXCHANGES_MAX: u64 = 64;
+/// `OPEN_MAX` of macOS, which may refuse a higher soft limit although it reports no hard one.
+const FALLBACK_FILES: u64 = 10_240;
 
 /// Concurrency limits that fit the descriptor limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,8 +33,14 @@ pub(super) struct Budget {
 
 /// Raises the soft limit on open files to the hard limit. Best effort: the budget adapts to any limit.
 pub(super) fn raise() {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    raise_with(getrlimit(Resource::Nofile), |limit| setrlimit(Resource::Nofile, limit).is_ok());
+}
+
+fn raise_with(Rlimit { current, maximum }: Rlimit, mut set: impl FnMut(Rlimit) -> bool) {
+    let is_raised = set(Rlimit { current: maximum, maximum });
+    if !is_raised && current.is_some_and(|files| files < FALLBACK_FILES) {
+        set(Rlimit { current: Some(FALLBACK_FILES), maximum });
+    }
 }
 
 /// Returns the budget for the current limit.
@@ -51,6 +59,18 @@ fn budget_for(files: u64) -> Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_system_that_refuses_no_limit_gets_a_finite_one() {
+        for (before, expected) in [(256, FALLBACK_FILES), (50_000, 50_000)] {
+            let mut files = before;
+            raise_with(Rlimit { current: Some(before), maximum: None }, |limit| {
+                files = limit.current.unwrap_or(files);
+                limit.current.is_some()
+            });
+            assert_eq!(files, expected);
+        }
+    }
 
     #[test]
     fn the_shares_leave_the_node_its_reserve() {

@@ -25,6 +25,7 @@ use super::{
     block_options::BlockOptions,
     failure::Failure,
     git_options::MirrorOptions,
+    lifeline::this_program,
     limits,
     mirror_options::{HttpOptions, HttpPolicy, MirrorSpec},
     secret,
@@ -551,11 +552,6 @@ fn open_files(config: FilesConfig, upstream: &Upstream) -> anyhow::Result<Arc<dy
     }
     let MirrorConfig { files, rules, .. } = upstream.web.config(None, config);
     Ok(Arc::new(expiring(upstream.tune(Files::open(files)?), rules)))
-}
-
-/// Returns a path to this executable that survives an upgrade of its file.
-fn this_program() -> Option<PathBuf> {
-    Some("/proc/self/exe".into()).filter(|link: &PathBuf| link.exists())
 }
 
 #[cfg(test)]

@@ -12,7 +12,10 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::system::{FileSystem, OpenAs, OpenFile, Os};
+use super::{
+    os::Os,
+    system::{FileSystem, OpenAs, OpenFile},
+};
 
 /// Extra buffer space for reading past a file's reported length.
 const READ_BEYOND: usize = 1 << 10;

@@ -14,6 +14,7 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `system` | the file system interface |
+//! | `os`, `windows` | the real file system |
 //! | `files` | whole files: read, replace, append, rename, sync |
 //! | `stream` | streaming writes |
 //! | `reader` | chunked reads |
@@ -21,18 +22,21 @@
 
 mod files;
 mod lookup;
+mod os;
 mod reader;
 mod stream;
 mod system;
 #[cfg(test)]
 pub(crate) mod testing;
+#[cfg(any(windows, test))]
+mod windows;
 
 pub use self::system::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
 #[cfg(any(feature = "files", feature = "git"))]
 pub(crate) use self::{files::ignore_missing, lookup::Reads};
 pub(crate) use self::{
     files::{Durable, blocking},
+    os::Os,
     reader::{FileReader, PIECE_BYTES},
     stream::FileStream,
-    system::Os,
 };

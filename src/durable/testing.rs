@@ -13,7 +13,10 @@ use std::{
 
 use futures::future::BoxFuture;
 
-use super::system::{About, FileSystem, Listed, OpenAs, OpenFile, Os, Space, Work};
+use super::{
+    os::Os,
+    system::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work},
+};
 
 /// A private tmpfs mount.
 #[derive(Debug)]

@@ -80,7 +80,11 @@ impl Env<'_> {
         if let Some(name) = self.read("DATAD_NAME", |name| NodeName::new(name))? {
             return Ok(name);
         }
-        NodeName::new(rustix::system::uname().nodename().to_string_lossy().to_lowercase())
+        #[cfg(unix)]
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        #[cfg(windows)]
+        let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+        NodeName::new(host.to_lowercase())
             .map_err(|error| invalid("DATAD_NAME", format!("not set, and the host name does not qualify: {error}")))
     }
 

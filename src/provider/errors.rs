@@ -74,10 +74,21 @@ impl From<std::io::Error> for ServeError {
 }
 
 /// Returns whether `error` is a temporary shortage of file descriptors, processes or memory.
+#[cfg(unix)]
 pub(crate) fn is_shortage(error: &std::io::Error) -> bool {
     use rustix::io::Errno;
     let shortages = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::NOBUFS];
     error.raw_os_error().is_some_and(|number| shortages.iter().any(|shortage| shortage.raw_os_error() == number))
+}
+
+/// Returns whether `error` is a temporary shortage of handles, buffers or memory.
+#[cfg(windows)]
+pub(crate) fn is_shortage(error: &std::io::Error) -> bool {
+    const ERROR_TOO_MANY_OPEN_FILES: i32 = 4;
+    const WSAEMFILE: i32 = 10_024;
+    const WSAENOBUFS: i32 = 10_055;
+    error.kind() == std::io::ErrorKind::OutOfMemory
+        || matches!(error.raw_os_error(), Some(ERROR_TOO_MANY_OPEN_FILES | WSAEMFILE | WSAENOBUFS))
 }
 
 /// Why an update failed. The previous state of the key is unchanged.

@@ -1,9 +1,12 @@
 //! Simulates crashes: stops an update at an await point and snapshots its folder.
 
+#[cfg(unix)]
+use std::os::unix::fs::{MetadataExt, symlink};
+#[cfg(windows)]
+use std::os::windows::fs::{MetadataExt, symlink_dir, symlink_file};
 use std::{
     collections::BTreeMap,
     env, fs, io,
-    os::unix::fs::{MetadataExt, symlink},
     path::{Path, PathBuf},
     pin::pin,
     process,
@@ -77,15 +80,28 @@ impl Drop for TempFolder {
 }
 
 /// Detects file changes: the inode, size and timestamps.
+#[cfg(unix)]
 type Fingerprint = (u64, u64, [i64; 4]);
+/// Detects file changes: the size and timestamps.
+#[cfg(windows)]
+type Fingerprint = [u64; 3];
+
+#[cfg(unix)]
+fn fingerprint(about: &fs::Metadata) -> Fingerprint {
+    (about.ino(), about.len(), [about.mtime(), about.mtime_nsec(), about.ctime(), about.ctime_nsec()])
+}
+
+#[cfg(windows)]
+fn fingerprint(about: &fs::Metadata) -> Fingerprint {
+    [about.len(), about.creation_time(), about.last_write_time()]
+}
 
 fn files(folder: &Path) -> io::Result<BTreeMap<PathBuf, Fingerprint>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let about = entry.metadata()?;
-        let times = [about.mtime(), about.mtime_nsec(), about.ctime(), about.ctime_nsec()];
-        found.insert(entry.path(), (about.ino(), about.len(), times));
+        found.insert(entry.path(), fingerprint(&about));
         if about.is_dir() {
             found.extend(files(&entry.path())?);
         }
@@ -103,6 +119,8 @@ fn copy_into(folder: &Path, copy: &Path) -> io::Result<()> {
             fs::create_dir(&to)?;
             copy_into(&from, &to)?;
         } else if kind.is_symlink() {
+            #[cfg(windows)]
+            let symlink = if from.is_dir() { symlink_dir } else { symlink_file };
             symlink(fs::read_link(from)?, to)?;
         } else if kind.is_file() {
             fs::copy(from, to)?;

@@ -2,6 +2,7 @@
 
 use std::{fs, path::Path};
 
+#[cfg(unix)]
 use rustix::process::{Resource, getrlimit};
 
 /// What a node may use of its machine. The default describes a small server.
@@ -27,6 +28,10 @@ impl Resources {
         Self {
             cores: processors(),
             memory_bytes: memory_bytes().unwrap_or(Self::default().memory_bytes),
+            // Windows has no such limit.
+            #[cfg(windows)]
+            descriptors: u64::MAX,
+            #[cfg(unix)]
             descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         }
     }

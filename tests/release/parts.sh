@@ -87,6 +87,11 @@ bare-simulator() {
   diff <(echo "$full") <(echo "$bare")
 }
 
+# Type checks for Windows, macOS and Linux on ARM, and runs on an emulated ARM.
+platforms() {
+  tests/release/platforms
+}
+
 # The public API, compared with the last release.
 semver() {
   tests/semver/run

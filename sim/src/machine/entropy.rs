@@ -8,7 +8,7 @@
 //! the first two answer from a generator and the third returns a fixed time; tokio's paused clock
 //! counts from there. Only the wall clock moves, with the machine that runs. On every other thread they behave as usual.
 //!
-//! Only on Linux for x86-64. Elsewhere nothing is replaced, and runs of one seed differ.
+//! Only on Linux for x86-64 and ARM64. Elsewhere nothing is replaced, and runs of one seed differ.
 #![allow(
     unsafe_code,
     reason = "replacing functions of the C library cannot be done otherwise; nothing else is in here"
@@ -33,10 +33,10 @@ pub fn enter(seed: u64) {
 /// Whether randomness can be replaced on this machine.
 #[must_use]
 pub const fn is_supported() -> bool {
-    cfg!(all(target_os = "linux", target_arch = "x86_64"))
+    cfg!(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))
 }
 
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod interpose {
     use std::{
         arch::asm,
@@ -74,10 +74,17 @@ mod interpose {
         let result;
         // SAFETY: the registers are those of the kernel's calling convention, and the two that it
         // overwrites are named.
+        #[cfg(target_arch = "x86_64")]
         unsafe {
             asm!("syscall", inlateout("rax") number => result, in("rdi") first, in("rsi") second, in("rdx") third,
                 in("r10") fourth, in("r8") fifth, in("r9") sixth, lateout("rcx") _, lateout("r11") _,
                 options(nostack));
+        }
+        // SAFETY: the registers are those of the kernel's calling convention, and it overwrites only the result.
+        #[cfg(target_arch = "aarch64")]
+        unsafe {
+            asm!("svc 0", in("x8") number, inlateout("x0") first => result, in("x1") second, in("x2") third,
+                in("x3") fourth, in("x4") fifth, in("x5") sixth, options(nostack));
         }
         result
     }
@@ -107,8 +114,8 @@ mod interpose {
         }
     }
 
-    /// `syscall(2)`. The C function takes as many arguments as the call has; in this calling
-    /// convention the others are whatever the registers and the caller's frame hold, and the kernel
+    /// `syscall(2)`. The C function takes as many arguments as the call has; in both calling
+    /// conventions the others are whatever the registers and the caller's frame hold, and the kernel
     /// ignores them.
     ///
     /// # Safety

@@ -37,6 +37,7 @@ impl WallClock {
 }
 
 /// Returns the time of the running machine, if there is one. It is safe to call while the thread ends.
+#[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "clocks are replaced only on Linux"))]
 pub(crate) fn unix_ms() -> Option<u64> {
     CURRENT.try_with(|current| current.try_borrow().ok()?.as_ref().map(WallClock::unix_ms)).ok()?
 }

@@ -47,8 +47,10 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// refused or reused connection, but not one that is closed before its first response.
 const NEW_CONNECTION_GRACE: Duration = Duration::from_secs(2);
 /// How long sent data may stay unacknowledged.
+#[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 /// `TCP_NOTSENT_LOWAT`. By default, the kernel buffers megabytes for each client that does not read.
+#[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 256 << 10;
 /// The HTTP/2 keep-alive interval and timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(20);

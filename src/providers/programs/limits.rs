@@ -2,14 +2,14 @@
 //!
 //! A supervisor limits itself before it starts the program. Otherwise the node sets the limits right after spawning,
 //! because doing so before `exec` requires unsafe code. The program is still loading then, so it cannot exceed them by
-//! much.
+//! much. Only Linux can limit another process, so elsewhere programs are limited only with a supervisor.
 //!
 //! The memory limit covers writable memory (`RLIMIT_DATA`), so packs of any size can be mapped. Disk use is monitored
 //! separately, in `git/process/progress.rs`.
 
 use rustix::{
     io::Result,
-    process::{Pid, Resource, Rlimit, getrlimit, prlimit},
+    process::{Pid, Resource, Rlimit, getrlimit, setrlimit},
 };
 
 use crate::world::resources::{memory_bytes, processors};
@@ -88,10 +88,16 @@ fn lower(process: Option<Pid>, resource: Resource, wanted: u64) -> Result<()> {
     let known = getrlimit(resource);
     let lowest = |limit: Option<u64>| Some(limit.map_or(wanted, |limit| limit.min(wanted)));
     let lower = Rlimit { current: lowest(known.current), maximum: lowest(known.maximum) };
-    prlimit(process, resource, lower).map(drop)
+    match process {
+        None => setrlimit(resource, lower),
+        #[cfg(target_os = "linux")]
+        Some(_) => rustix::process::prlimit(process, resource, lower).map(drop),
+        #[cfg(not(target_os = "linux"))]
+        Some(_) => Err(rustix::io::Errno::NOSYS),
+    }
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use tokio::{io::AsyncWriteExt, process::Command};
 

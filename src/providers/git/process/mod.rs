@@ -3,6 +3,7 @@
 pub(super) mod cat_file;
 pub(super) mod program;
 pub(super) mod progress;
+mod ps;
 pub(super) mod ssh;
 pub(super) mod stderr;
 pub(super) mod system;

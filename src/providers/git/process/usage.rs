@@ -1,10 +1,10 @@
-//! Reads the resource usage of git from `/proc`.
+//! Reads the resource usage of git from `/proc`, or from `ps` on systems without it.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use tokio_util::task::AbortOnDropHandle;
 
-use super::tools::Usage;
+use super::{ps, tools::Usage};
 use crate::{durable::blocking, provider::heartbeat::Heartbeat};
 
 /// Reports progress now, and whenever a process group has used more CPU time. One that waits for a hung disk uses none.
@@ -30,6 +30,9 @@ pub(super) fn report(group: u32, heartbeat: &Heartbeat) -> AbortOnDropHandle<()>
 
 /// Returns the CPU time of a group. It skips the processes that an earlier call has found to be `outsiders`.
 fn ticks_of(group: u32, outsiders: &mut BTreeSet<i32>) -> u64 {
+    if !has_proc() {
+        return ps::of_group(group).ticks;
+    }
     let known = std::mem::take(outsiders);
     let mut ticks = 0;
     for number in numbers() {
@@ -44,12 +47,19 @@ fn ticks_of(group: u32, outsiders: &mut BTreeSet<i32>) -> u64 {
     ticks
 }
 
+fn has_proc() -> bool {
+    Path::new("/proc/self/statm").exists()
+}
+
 fn numbers() -> impl Iterator<Item = i32> {
     fs::read_dir("/proc").into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
 /// Returns the usage of the process group that clones or fetches into `repository`. Blocks.
 pub(crate) fn of(repository: &Path) -> Option<Usage> {
+    if !has_proc() {
+        return ps::of_fetch(repository);
+    }
     let Process { ticks, memory, .. } = group(repository)?;
     Some(Usage { ticks, memory })
 }
