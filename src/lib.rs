@@ -128,13 +128,11 @@
 mod actors;
 pub mod admin;
 pub mod api;
-mod cache;
+mod app;
 mod client;
 pub mod config;
 mod core;
 mod durable;
-pub mod durable_actors;
-mod encoding;
 #[cfg(feature = "etcd-coordination")]
 pub mod etcd;
 #[cfg(feature = "gateway")]
@@ -145,7 +143,6 @@ pub mod guide {}
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]
 mod hop;
 pub mod key;
-mod key_actors;
 pub mod limits;
 /// Fuzz targets; see `tests/fuzz`.
 #[cfg(all(any(test, fuzzing), feature = "files", feature = "gateway", feature = "git"))]
@@ -159,7 +156,6 @@ pub mod providers;
 mod request;
 mod route_error;
 mod runtime;
-mod services;
 pub mod syntax;
 pub mod testing;
 mod transport;
@@ -172,10 +168,10 @@ pub use self::core::{
     membership::{Member, MemberState, View},
     placement, registry,
 };
-pub use cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext};
+pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext};
+pub use app::durable_actors::{self, Durable, DurableError};
+pub use app::key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use client::{Client, MessageError, Nodes, Replied, WatchEvent};
-pub use durable_actors::{Durable, DurableError};
-pub use key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{EnvError, LazyClient, Node, NodeBuilder};
 pub use operations::events::EventItem;

@@ -10,8 +10,8 @@ use http_body_util::BodyExt;
 
 use super::Client;
 use crate::{
+    app::encoding::message::{self, Accepted},
     core::membership::Capability,
-    encoding::message::{self, Accepted},
     key::{Key, NodeName},
     provider::{Body, CBOR, CLIENT, Message, MessageType, ServedBy, ToHandler, full, type_of},
     request::{Undelivered, deliver, deliver_to},

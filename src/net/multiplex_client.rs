@@ -24,7 +24,7 @@ use super::{
     },
 };
 use crate::{
-    encoding::value,
+    app::encoding::value,
     util::codec::{self, CodecError, FRAME_BYTES_MAX},
 };
 

@@ -8,17 +8,19 @@ use super::{
     no_data::NoData,
 };
 use crate::{
-    cache::{Cache, Cacheable},
+    app::{
+        cache::{Cache, Cacheable},
+        durable_actors::{Durable, DurableActor, Store},
+        key_actors::{ActorType, KeyActor},
+        services::{Home, Service, deadlock::Waits},
+    },
     client::Client,
     config::{ConfigError, LastCopies, NodeConfig},
     core::membership::Services,
     core::router::Wait,
-    durable_actors::{Durable, DurableActor, Store},
     key::NodeName,
-    key_actors::{ActorType, KeyActor},
     net::identity::Credentials,
     provider::{Handlers, Provider, is_name},
-    services::{Home, Service, deadlock::Waits},
     wiring::{Coordination, Plan, StartError},
     world::{Machine, World},
 };

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON, so that
-//! adding a field with a default is compatible. What JSON [cannot carry](crate::encoding::message) is CBOR. Such a reply is a zero byte,
+//! adding a field with a default is compatible. What JSON [cannot carry](crate::app::encoding::message) is CBOR. Such a reply is a zero byte,
 //! a big-endian `u32` length and the value, and is sent only if the request has `Accept: application/cbor`.
 
 use std::{
@@ -33,7 +33,7 @@ use super::{
     header_names::SECOND_OPINION,
 };
 use crate::{
-    encoding::message::{self, Accepted},
+    app::encoding::message::{self, Accepted},
     key::Key,
 };
 

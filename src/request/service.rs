@@ -7,7 +7,7 @@ use futures::{
 };
 
 use crate::{
-    encoding::message::Accepted,
+    app::encoding::message::Accepted,
     key::NodeName,
     net::{
         CallError,

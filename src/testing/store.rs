@@ -7,8 +7,10 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use crate::{
-    durable_actors::{SaveError, StateId, Store, Stored},
-    encoding::value,
+    app::{
+        durable_actors::{SaveError, StateId, Store, Stored},
+        encoding::value,
+    },
     world::{Machine, World},
 };
 

@@ -20,9 +20,9 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 33] = [
+const LIBRARY: [&str; 34] = [
     "syntax",
-    "encoding",
+    "app/encoding",
     "key",
     "limits",
     "hop",
@@ -41,10 +41,11 @@ const LIBRARY: [&str; 33] = [
     "transport",
     "client",
     "admin",
-    "services",
-    "key_actors",
-    "durable_actors",
-    "cache",
+    "app/services",
+    "app/key_actors",
+    "app/durable_actors",
+    "app/cache",
+    "app/mod",
     "actors",
     "etcd",
     "wiring",
@@ -111,9 +112,11 @@ fn sources(folder: &str) -> Sources {
     sources
 }
 
-/// The room of a file: its top folder, or its own name.
+/// The room of a file: its top folder, or its own name. Each entry of `app` is a room of its own.
 fn room(file: &str) -> &str {
-    file.split('/').next().unwrap().trim_end_matches(".rs")
+    let depth = usize::from(file.starts_with("app/"));
+    let end = file.match_indices('/').nth(depth).map_or(file.len(), |(place, _)| place);
+    file[..end].trim_end_matches(".rs")
 }
 
 fn circles<'a>(edges: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Vec<&'a str>> {

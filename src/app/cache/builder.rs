@@ -1,0 +1,176 @@
+//! Configures a cache.
+
+use std::{collections::BTreeMap, fmt, marker::PhantomData, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::FutureExt;
+
+use super::{
+    codec::{Value, erase},
+    handle::Cache,
+    key::{self, KeyId},
+    settings::{Cacheable, LoadContext, Loader, Loaders, Settings},
+};
+use crate::{app::encoding::value, provider::BoxError};
+
+/// Configures a [`Cache`]. [`CacheBuilder::loader`] finishes it.
+#[must_use]
+pub struct CacheBuilder<K, V> {
+    settings: Settings,
+    batch: AssertUnwindSafe<Option<Loader>>,
+    types: PhantomData<fn(K) -> V>,
+}
+
+impl<K: Cacheable, V: Cacheable> Cache<K, V> {
+    /// Returns a builder. `name` identifies the cache on all nodes: letters, digits, `.`, `-` and `_`.
+    pub fn builder(name: impl Into<String>) -> CacheBuilder<K, V> {
+        let settings = Settings {
+            name: name.into(),
+            version: 1,
+            ttl: Duration::MAX,
+            absence_ttl: None,
+            stale_if_error: Duration::ZERO,
+            stale_timeout: Duration::from_secs(3),
+            refresh_after: Duration::MAX,
+            max_concurrent_loads: None,
+            load_timeout: None,
+            max_bytes: 64 << 20,
+        };
+        CacheBuilder { settings, batch: AssertUnwindSafe(None), types: PhantomData }
+    }
+}
+
+impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
+    /// Sets the version; default 1. Increase it when the meaning of values changes. Versions share no values, but an
+    /// invalidation applies to all of them.
+    pub fn version(mut self, version: u16) -> Self {
+        self.settings.version = version;
+        self
+    }
+
+    /// Sets how long a value is served after its load has ended. Default: until it is evicted or invalidated.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.settings.ttl = ttl;
+        self
+    }
+
+    /// Sets how long the loader's `None` is served. Default: as long as a value.
+    pub fn absence_ttl(mut self, ttl: Duration) -> Self {
+        self.settings.absence_ttl = Some(ttl);
+        self
+    }
+
+    /// Sets how long after its expiry a value is served if the loader fails or is slow. Default 0.
+    /// An invalidated value never is.
+    pub fn stale_if_error(mut self, time: Duration) -> Self {
+        self.settings.stale_if_error = time;
+        self
+    }
+
+    /// Sets how old a load may get before reads take the [stale value](Self::stale_if_error) instead; default 3 s. The load continues.
+    pub fn stale_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.stale_timeout = timeout;
+        self
+    }
+
+    /// Sets the age after which a read reloads the value in the background, once for the cluster. Default: never.
+    pub fn refresh_after(mut self, age: Duration) -> Self {
+        self.settings.refresh_after = age;
+        self
+    }
+
+    /// Limits the calls of the loaders that run at once on each node. Default: no limit. Others wait for up to the request timeout.
+    /// A loader does not count while it waits for a cache.
+    ///
+    /// # Panics
+    /// `loads` is 0.
+    pub fn max_concurrent_loads(mut self, loads: usize) -> Self {
+        assert!(loads > 0, "max_concurrent_loads must be at least 1");
+        self.settings.max_concurrent_loads = Some(loads);
+        self
+    }
+
+    /// Sets when a load is cancelled and counts as failed. Default: half the node's request timeout.
+    pub fn load_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.load_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the capacity on each node; default 64 MiB. An entry counts with its encoded key and value, the size of `V`
+    /// and 128 bytes. A value that does not fit is returned, but not kept.
+    pub fn max_bytes(mut self, bytes: u64) -> Self {
+        self.settings.max_bytes = bytes;
+        self
+    }
+
+    /// Sets the function that loads the missing keys of [`Cache::get_many`] together. It returns those that exist with their values,
+    /// in any order. Without it, the loader runs for each key.
+    pub fn batch_loader<F, I, E>(mut self, load: impl Fn(Vec<K>, LoadContext) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<I, E>> + Send + 'static,
+        I: IntoIterator<Item = (K, V)>,
+        E: Into<BoxError>,
+    {
+        let loader = move |keys: Vec<Bytes>, context| {
+            let decoded: Result<(Vec<Bytes>, Vec<K>), _> = keys.iter().map(decode).collect();
+            let started = decoded.map(|(ids, keys)| (ids, load(keys, context)));
+            async move {
+                let (ids, loading) = started?;
+                in_order(ids, loading.await.map_err(Into::into)?)
+            }
+            .boxed()
+        };
+        self.batch.0 = Some(Arc::new(loader));
+        self
+    }
+
+    /// Sets the function that loads a missing value, and returns the cache. `Ok(None)` means that the key does not
+    /// exist. A load runs on one node for the whole cluster, and continues if its callers are cancelled.
+    #[must_use]
+    pub fn loader<F, E>(self, load: impl Fn(K, LoadContext) -> F + Send + Sync + 'static) -> Cache<K, V>
+    where
+        F: Future<Output = Result<Option<V>, E>> + Send + 'static,
+        E: Into<BoxError>,
+    {
+        let loader = move |keys: Vec<Bytes>, context| {
+            let started = decode(&keys[0]).map(|(id, key)| (id, load(key, context)));
+            async move {
+                let (id, loading) = started?;
+                let value = loading.await.map_err(Into::into)?;
+                Ok(vec![(id, value.map(erase))])
+            }
+            .boxed()
+        };
+        let loaders = Loaders {
+            single: Arc::new(loader),
+            batch: self.batch.0,
+            understands: key::is_understood::<K>,
+            is_stable: key::is_stable::<K>,
+        };
+        Cache::new(self.settings, loaders)
+    }
+}
+
+/// Returns a key with its id.
+fn decode<K: Cacheable>(encoded: &Bytes) -> Result<(Bytes, K), BoxError> {
+    let key: K = value::decode(encoded).map_err(|error| format!("cannot decode the key: {error}"))?;
+    Ok((KeyId::of(&key)?.to_bytes(), key))
+}
+
+/// Sorts the result of a batch loader by `ids`.
+fn in_order<K: Cacheable, V: Cacheable>(
+    ids: Vec<Bytes>,
+    found: impl IntoIterator<Item = (K, V)>,
+) -> Result<Vec<(Bytes, Option<Value>)>, BoxError> {
+    let mut values = BTreeMap::new();
+    for (key, value) in found {
+        values.insert(KeyId::of(&key)?.to_bytes(), erase(value));
+    }
+    Ok(ids.into_iter().map(|id| (id.clone(), values.remove(&id))).collect())
+}
+
+impl<K, V> fmt::Debug for CacheBuilder<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("CacheBuilder").field(&self.settings).finish()
+    }
+}

@@ -1,0 +1,52 @@
+//! Hides the type of a cache's values, so that an application compiles only their serde code for each cache.
+
+use std::{any::Any, sync::Arc};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::app::encoding::{
+    fields::Fields,
+    value::{self, Format},
+};
+
+const ONE_TYPE: &str = "a cache holds only values of its own type";
+
+/// A decoded value. Only the cache's handle and its [`ValueCodec`] know the type.
+pub(super) type Value = Arc<dyn Any + Send + Sync>;
+
+/// All that depends on the type of the values.
+#[derive(Clone, Copy)]
+pub(super) struct ValueCodec {
+    /// The size of the type, without what it points to.
+    pub(super) size_bytes: usize,
+    /// Encodes a value in the first format that carries it.
+    pub(super) encode: fn(&Value) -> Result<Bytes, String>,
+    pub(super) encode_in: fn(Format, &Value) -> Result<Bytes, String>,
+    pub(super) decode: fn(&[u8]) -> Result<Value, String>,
+    pub(super) fields: fn(&Value) -> Fields,
+}
+
+impl ValueCodec {
+    pub(super) fn of<V: Serialize + DeserializeOwned + Send + Sync + 'static>() -> Self {
+        Self {
+            size_bytes: size_of::<V>(),
+            encode: |value| value::encode(downcast_ref::<V>(value)),
+            encode_in: |format, value| format.encode(downcast_ref::<V>(value)),
+            decode: |bytes| value::decode::<V>(bytes).map(erase),
+            fields: |value| Fields::of(downcast_ref::<V>(value)),
+        }
+    }
+}
+
+pub(super) fn erase<V: Any + Send + Sync>(value: V) -> Value {
+    Arc::new(value)
+}
+
+pub(super) fn downcast<V: Any + Send + Sync>(value: Value) -> Arc<V> {
+    value.downcast().expect(ONE_TYPE)
+}
+
+fn downcast_ref<V: Any>(value: &Value) -> &V {
+    value.downcast_ref().expect(ONE_TYPE)
+}

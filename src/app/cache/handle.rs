@@ -1,0 +1,157 @@
+//! The application's handle to a cache.
+
+use std::{any::type_name, fmt, marker::PhantomData, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{
+    codec::{ValueCodec, downcast},
+    error::CacheError,
+    key::{ALL_KEYS, KeyId},
+    settings::{Cacheable, Loaders, Settings},
+    untyped::{KeyList, UntypedCache},
+};
+use crate::{
+    app::{encoding::value, services::Service},
+    client::Client,
+    core::services::CacheUsage,
+};
+
+/// A read-through cache that all nodes share. Cheap to clone.
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # use datad_gossip::{Cache, Node};
+/// # async fn load_name(id: u64) -> std::io::Result<Option<String>> { Ok(None) }
+/// # async fn run() -> anyhow::Result<()> {
+/// let names = Cache::<u64, String>::builder("names").ttl(Duration::from_secs(60)).loader(|id, _| load_name(id));
+/// let node = Node::from_env()?.cache(&names).start().await?;
+/// let name = names.get(&7).await?;
+/// names.invalidate(&7).await?;
+/// # Ok(()) }
+/// ```
+///
+/// Two keys are the same if they serialize alike, so a key must not contain a `HashMap` or `HashSet`. Encoded, a key may
+/// have 16 KiB and a value 16 MiB. See the [guide](crate::guide#a-cache).
+pub struct Cache<K, V> {
+    untyped: UntypedCache,
+    types: PhantomData<fn(K) -> V>,
+}
+
+impl Client {
+    /// Returns this node's cache of that name, for code that has no handle, such as an actor. Of several versions with these types,
+    /// it returns the highest.
+    ///
+    /// # Errors
+    /// The node has no cache with this name and these types.
+    pub fn cache<K: Cacheable, V: Cacheable>(&self, name: &str) -> Result<Cache<K, V>, CacheError> {
+        let caches = self.shared().context.services.caches();
+        let mut named = caches.iter().rev().filter(|(id, _)| id.name.strip_prefix("cache/") == Some(name));
+        let found = named.find_map(|(_, cache)| cache.handle.downcast_ref::<Cache<K, V>>());
+        let missing = || CacheError::NotRunning(format!("{name} of {} to {}", type_name::<K>(), type_name::<V>()));
+        Ok(found.ok_or_else(missing)?.at(self))
+    }
+}
+
+impl<K: Cacheable, V: Cacheable> Cache<K, V> {
+    pub(super) fn new(settings: Settings, loaders: Loaders) -> Self {
+        Self { untyped: UntypedCache::new(settings, loaders, ValueCodec::of::<V>()), types: PhantomData }
+    }
+
+    /// Returns the value of `key`, or `None` if the loader has found none. Cancel safe.
+    ///
+    /// # Errors
+    /// See [`CacheError`].
+    pub async fn get(&self, key: &K) -> Result<Option<Arc<V>>, CacheError> {
+        // A loop of hits would otherwise never yield, and starve the gossip.
+        tokio::task::coop::consume_budget().await;
+        let id = KeyId::of(key)?;
+        if let Some(value) = self.untyped.hit(&id)? {
+            return Ok(value.map(downcast));
+        }
+        let key = value::encode(key).map_err(CacheError::Key)?;
+        let value = self.untyped.get(&id, key).await?;
+        Ok(value.map(downcast))
+    }
+
+    /// Returns the values of `keys`, in their order. For up to 4,096 missing keys, each leader gets one call, and runs the
+    /// [batch loader](crate::CacheBuilder::batch_loader) once. Cancel safe.
+    ///
+    /// # Errors
+    /// The first error of any key; see [`CacheError`]. The other values are cached all the same.
+    pub async fn get_many(&self, keys: &[K]) -> Result<Vec<Option<Arc<V>>>, CacheError> {
+        let values = self.untyped.get_many(&keys).await?;
+        Ok(values.into_iter().map(|value| value.map(downcast)).collect())
+    }
+
+    /// Removes `key` from all nodes. After this returns `Ok`, no `get` at a live member returns a value or an absence
+    /// whose load began before the call. It waits for every live member, so a crash delays it until it is detected.
+    ///
+    /// The invalidation continues if the future is dropped.
+    ///
+    /// # Errors
+    /// See [`CacheError`].
+    pub async fn invalidate(&self, key: &K) -> Result<(), CacheError> {
+        self.invalidate_many(std::slice::from_ref(key)).await
+    }
+
+    /// Like [`Cache::invalidate`], for many keys in the same two round trips.
+    ///
+    /// # Errors
+    /// See [`CacheError`].
+    pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), CacheError> {
+        let ids = self.untyped.ids(&keys)?;
+        self.untyped.invalidate(ids).await
+    }
+
+    /// Like [`Cache::invalidate`], for every key.
+    ///
+    /// # Errors
+    /// See [`CacheError`]. It is [unsupported](CacheError::Unsupported) while a live member of release 0.4.0 has the cache.
+    pub async fn invalidate_all(&self) -> Result<(), CacheError> {
+        self.untyped.invalidate(vec![ALL_KEYS]).await
+    }
+
+    /// Returns a handle that uses the node of `client`. This matters only if a process gives one cache to several
+    /// nodes, as tests do. Other handles use the first of them that is running, or in the simulator that of the calling machine.
+    #[must_use]
+    pub fn at(&self, client: &Client) -> Self {
+        Self { untyped: self.untyped.at(client), types: PhantomData }
+    }
+
+    /// Returns what the node holds and has counted, which is nothing unless it is running.
+    #[must_use]
+    pub fn usage(&self) -> CacheUsage {
+        self.untyped.usage()
+    }
+
+    pub(crate) fn service(&self) -> Box<dyn Service> {
+        self.untyped.service(Arc::new(self.clone()))
+    }
+}
+
+impl<K: Cacheable> KeyList for &[K] {
+    fn count(&self) -> usize {
+        self.len()
+    }
+
+    fn id(&self, place: usize) -> Result<KeyId, CacheError> {
+        KeyId::of(&self[place])
+    }
+
+    fn encode(&self, place: usize) -> Result<Bytes, String> {
+        value::encode(&self[place])
+    }
+}
+
+impl<K, V> Clone for Cache<K, V> {
+    fn clone(&self) -> Self {
+        Self { untyped: self.untyped.clone(), types: PhantomData }
+    }
+}
+
+impl<K, V> fmt::Debug for Cache<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Cache").field(self.untyped.settings()).finish()
+    }
+}

@@ -1,0 +1,134 @@
+//! Removes keys from all nodes, in two rounds.
+//!
+//! ```text
+//!   Block     each member drops the key, stores no value for it, and passes on no peer's value
+//!   Unblock   each member voids the reads in progress, and stores the key again
+//! ```
+//!
+//! One round is not enough: a member that has dropped the key could copy it back from one that has not. After the first
+//! round an old value can only be in transit, and the second one discards those. A round counts only if all members
+//! agree on who takes part, so each of them knows who was skipped.
+//!
+//! **An invalidation takes two rounds**, or a node could copy the old value back. Members count invalidations instead
+//! of recording them, so one that missed any has to empty its cache.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use rand::RngExt;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    error::CacheError,
+    key::ALL_KEYS,
+    local::Local,
+    messages::{CALL_BYTES_MAX, Invalidate, Round, into_calls},
+};
+use crate::{
+    app::services::Retry,
+    core::{
+        membership::MemberState,
+        services::{Group, Participant},
+    },
+    key::Key,
+};
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+impl Local {
+    pub(super) async fn invalidate(self: Arc<Self>, ids: Vec<Bytes>) -> Result<(), CacheError> {
+        let local = self.clone();
+        let work = async move {
+            let limit = local.shared().context.config.request_patience;
+            let mut awaited = "the members".to_owned();
+            timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))?
+        };
+        self.detached(Box::pin(work)).await
+    }
+
+    /// Repeats both rounds until they succeed with one group. `awaited` describes the last obstacle.
+    async fn repeat_rounds(&self, ids: &[Bytes], awaited: &mut String) -> Result<(), CacheError> {
+        let nonce = self.shared().context.rng().random();
+        let mut retry = Retry::default();
+        loop {
+            let group = self.group();
+            if ids == [ALL_KEYS]
+                && let Some(old) = group.participants.iter().find(|member| !self.is_upgraded(member))
+            {
+                return Err(CacheError::Unsupported { node: old.node.clone() });
+            }
+            match self.run_rounds(&group, ids, nonce).await {
+                Ok(()) => {
+                    self.warn_if_alone(&group);
+                    return Ok(());
+                }
+                Err(obstacle) => *awaited = obstacle,
+            }
+            retry.pause(self.shared()).await;
+        }
+    }
+
+    async fn run_rounds(&self, group: &Group, ids: &[Bytes], nonce: u64) -> Result<(), String> {
+        if group.is(group.view.me(), MemberState::Joining)
+            || self.shared().lifecycle.awaits_gossip(&group.view)
+            || group.view.alive().all(|member| member.observer)
+        {
+            return Err("this node to reach its cluster".to_owned());
+        }
+
+        for round in [Round::Block, Round::Unblock] {
+            let replies = join_all(
+                group.participants.iter().map(|member| self.run_round(member, ids, nonce, round, group.digest)),
+            )
+            .await;
+            if let Some((member, _)) = group.participants.iter().zip(replies).find(|(_, is_confirmed)| !is_confirmed) {
+                return Err(format!("{} to confirm the invalidation", member.node));
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_round(&self, member: &Participant, ids: &[Bytes], nonce: u64, round: Round, group: u64) -> bool {
+        let limit = self.shared().context.config.request_patience / 2;
+        let is_upgraded = self.is_upgraded(member);
+        let lists = into_calls(ids.iter().cloned(), |id| if is_upgraded { id.len() + 4 } else { CALL_BYTES_MAX });
+        let replies = lists.into_iter().map(|mut more| async move {
+            let call = Invalidate { id: more.swap_remove(0), more, nonce, round, group };
+            self.call(member, &call.id, &call, limit).await
+        });
+        join_all(replies).await.iter().all(|reply| *reply == Some(true))
+    }
+
+    fn warn_if_alone(&self, group: &Group) {
+        let Some(reason) = self.shared().lifecycle.why_not_joined(&group.view) else { return };
+        let mut warned = self.warned_alone.lock().expect("no panic under this lock");
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(cache = self.settings.name, reason, "an invalidation has reached no other node");
+        }
+    }
+
+    pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
+        let (group, mut standing) = self.renew();
+        let mut counts = call.group == group.digest;
+        let ids = call.more.into_iter().chain([call.id]);
+        match call.round {
+            Round::Block => {
+                let until = Instant::now() + self.shared().context.config.request_patience;
+                for id in ids {
+                    self.store.block(id, call.nonce, until);
+                }
+                if counts {
+                    standing.coherence.apply(&group.participants);
+                }
+            }
+            Round::Unblock => {
+                for id in ids {
+                    counts &= self.store.unblock(id, call.nonce);
+                }
+            }
+        }
+        counts
+    }
+}

@@ -1,0 +1,127 @@
+//! Keeps a node from serving values whose invalidation it may have missed.
+//!
+//! An invalidation skips members that are considered dead. So a node holds back its values when a member appears, and
+//! after a pause of its own process, until it has [compared numbers](crate::core::services::Coherence) with the others.
+//! A hit checks the view and the clock itself, because it may run before any background task has noticed either.
+
+use std::sync::{Arc, MutexGuard};
+
+use futures::future::join_all;
+use tokio::time::{Instant, timeout};
+use tracing::info;
+
+use super::{
+    local::{Lease, Local, Standing},
+    messages::Compare,
+};
+use crate::{
+    app::services::Retry,
+    core::{
+        membership::MemberState,
+        services::{Group, Participant},
+    },
+    key::Key,
+};
+
+/// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
+const DOUBT_TIMEOUTS: u32 = 2;
+
+impl Local {
+    pub(super) fn has_lease(&self, now: Instant) -> bool {
+        let is_valid = |lease: &Lease| now < lease.until && Arc::ptr_eq(&lease.view, &self.shared().lookup.view.load());
+        self.lease.load().as_deref().is_some_and(is_valid)
+    }
+
+    /// Waits briefly for a lease. Returns false if the local values must be bypassed, as they always are on an observer.
+    pub(super) async fn acquire_lease(&self) -> bool {
+        let limit = self.shared().context.config.profile.idle_timeout * DOUBT_TIMEOUTS;
+        let mut retry = Retry::default();
+        while !self.has_lease(Instant::now()) {
+            let (group, in_doubt_since) = {
+                let (group, standing) = self.renew();
+                (group, standing.in_doubt_since)
+            };
+            match in_doubt_since {
+                None => break,
+                Some(since) if group.on(group.view.me()).is_none() || since.elapsed() >= limit => return false,
+                Some(_) => retry.pause(self.shared()).await,
+            }
+        }
+        true
+    }
+
+    /// Brings the standing up to date with the view and the clock, and renews or revokes the lease.
+    pub(super) fn renew(&self) -> (Arc<Group>, MutexGuard<'_, Standing>) {
+        let mut standing = self.standing.lock().expect("no panic under this lock");
+        let group = self.group();
+        let now = Instant::now();
+        let view = &group.view;
+        let profile = &self.shared().context.config.profile;
+        // Half the silence after which a member is declared dead, but longer than the time between renewals.
+        let length = profile.gossip_interval * (profile.phi_threshold as u32 / 2).max(2);
+        if now >= std::mem::replace(&mut standing.checked, now) + length {
+            standing.coherence.paused();
+        }
+        let peers = group.participants.iter().filter(|peer| peer.node != *view.me()).cloned().collect();
+        standing
+            .coherence
+            .observe(peers, |peer| view.member(&peer.node).is_some_and(|it| it.incarnation == peer.incarnation));
+        // A joining member has not completed any invalidation without the others.
+        let is_verified =
+            standing.coherence.unverified().0.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
+        let is_granted = is_verified && group.on(view.me()).is_some() && !group.is(view.me(), MemberState::Joining);
+        standing.in_doubt_since = (!is_granted).then(|| standing.in_doubt_since.unwrap_or(now));
+        self.lease.store(is_granted.then(|| Arc::new(Lease { view: view.clone(), until: now + length })));
+        (group, standing)
+    }
+
+    /// Renews the lease for as long as the node runs.
+    pub(super) async fn keep_lease(&self) {
+        loop {
+            drop(self.renew());
+            self.store.expire_blocks(Instant::now());
+            tokio::time::sleep(self.shared().context.config.profile.gossip_interval).await;
+        }
+    }
+
+    /// Compares numbers with each unverified peer, for as long as the node runs.
+    pub(super) async fn verify_peers(&self) {
+        let mut views = self.shared().lookup.view.subscribe();
+        loop {
+            let peers = self.renew().1.coherence.unverified().0.clone();
+            join_all(peers.iter().map(|peer| self.verify(peer))).await;
+            let _ = timeout(self.shared().context.config.profile.gossip_interval, views.changed()).await;
+        }
+    }
+
+    async fn verify(&self, peer: &Participant) -> Option<()> {
+        let (compare, epoch) = {
+            let (group, standing) = self.renew();
+            let from = group.on(group.view.me())?.clone();
+            let missed = standing.coherence.missed_by(peer);
+            (Compare { from, missed, group: group.digest }, standing.coherence.unverified().1)
+        };
+        let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;
+        let (_, mut standing) = self.renew();
+        self.learn(&mut standing, peer, missed);
+        standing.coherence.verified(peer, epoch);
+        Some(())
+    }
+
+    pub(super) async fn on_compare(self: Arc<Self>, _: Key, compare: Compare) -> Option<u64> {
+        let (group, mut standing) = self.renew();
+        (compare.group == group.digest).then(|| {
+            self.learn(&mut standing, &compare.from, compare.missed);
+            standing.coherence.missed_by(&compare.from)
+        })
+    }
+
+    fn learn(&self, standing: &mut Standing, peer: &Participant, missed: u64) {
+        if standing.coherence.learn(peer, missed) {
+            if self.store.usage().entries > 0 {
+                info!(cache = self.settings.name, peer = %peer.node, "missed an invalidation; emptying the cache");
+            }
+            self.store.clear();
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The state of a cache on one running node.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use arc_swap::ArcSwapOption;
+use rand::RngExt;
+use siphasher::sip::SipHasher13;
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
+use tracing::debug;
+
+use super::{
+    codec::ValueCodec,
+    entry::Entry,
+    error::CacheError,
+    settings::{Loaders, Settings},
+    slots::Slots,
+    store::Store,
+};
+use crate::{
+    app::services::{
+        CurrentGroup, Home,
+        calls::{self, Address, Call, WhenFull},
+        deadlock::{self, TaskId},
+    },
+    core::{
+        membership::{Capability, ServiceId, View},
+        router::RetryBudget,
+        services::{CacheUsage, Coherence, Group, Participant},
+    },
+    key::Key,
+    runtime::Shared,
+    util::single_flight::SingleFlight,
+};
+
+pub(super) type Loaded = Result<Entry, CacheError>;
+
+pub(super) struct Local {
+    pub(super) home: Home,
+    pub(super) settings: Settings,
+    pub(super) loaders: Loaders,
+    pub(super) codec: ValueCodec,
+    pub(super) slots: Slots,
+    pub(super) retries: Retries,
+    pub(super) counts: Counts,
+    /// When this node has last warned that it invalidates alone.
+    pub(super) warned_alone: Mutex<Option<Instant>>,
+    id: ServiceId,
+    pub(super) store: Store,
+    /// The misses in progress, by the serial of their ticket.
+    pub(super) flights: SingleFlight<(u64, Stage), Loaded>,
+    pub(super) lease: ArcSwapOption<Lease>,
+    pub(super) standing: Mutex<Standing>,
+    group: CurrentGroup,
+}
+
+/// See [`CacheUsage`].
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) hits: AtomicU64,
+    pub(super) misses: AtomicU64,
+    pub(super) stale_reads: AtomicU64,
+    pub(super) loads: AtomicU64,
+    pub(super) load_errors: AtomicU64,
+}
+
+/// The state of [failovers](super::failover).
+pub(super) struct Retries {
+    pub(super) budget: RetryBudget,
+    pub(super) last_free: Mutex<Option<Instant>>,
+    /// Whether the latest retry has failed.
+    pub(super) has_failed: AtomicBool,
+    /// The queue for the budget.
+    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) running: watch::Sender<usize>,
+    /// Whether a load has failed slowly here and then succeeded elsewhere, and none has succeeded here since.
+    pub(super) hangs: watch::Sender<bool>,
+}
+
+/// The stages of a miss. Each waits only for later ones, so nodes that take each other for the leader do not deadlock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Fetch,
+    /// A fetch for a loader or an actor, which must not wait for a stream that its own caller may hold.
+    NestedFetch,
+    Lead,
+    Load,
+    /// A load on a node without a lease.
+    Bypass,
+}
+
+/// The permission to serve local values, for one view and a short time.
+pub(super) struct Lease {
+    pub(super) view: Arc<View>,
+    pub(super) until: Instant,
+}
+
+/// What a lease is based on.
+pub(super) struct Standing {
+    pub(super) coherence: Coherence,
+    /// When the process was last known to run.
+    pub(super) checked: Instant,
+    /// Since when the node has had no lease.
+    pub(super) in_doubt_since: Option<Instant>,
+}
+
+impl Local {
+    pub(super) fn new(home: Home, settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
+        let standing = Standing { coherence: Coherence::default(), checked: Instant::now(), in_doubt_since: None };
+        Self {
+            store: Store::new(settings.max_bytes, codec.size_bytes, home.shared.context.rng().random()),
+            group: CurrentGroup::new(&home.shared, settings.id()),
+            flights: SingleFlight::default(),
+            lease: ArcSwapOption::empty(),
+            standing: Mutex::new(standing),
+            slots: Slots::new(settings.max_concurrent_loads),
+            retries: Retries {
+                budget: RetryBudget::earned(),
+                has_failed: AtomicBool::new(false),
+                last_free: Mutex::default(),
+                turn: tokio::sync::Mutex::default(),
+                running: watch::Sender::default(),
+                hangs: watch::Sender::default(),
+            },
+            counts: Counts::default(),
+            warned_alone: Mutex::default(),
+            id: settings.id(),
+            home,
+            settings,
+            loaders,
+            codec,
+        }
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.home.shared
+    }
+
+    pub(super) fn group(&self) -> Arc<Group> {
+        self.group.load(self.shared())
+    }
+
+    pub(super) fn usage(&self) -> CacheUsage {
+        let counts = &self.counts;
+        CacheUsage {
+            hits: counts.hits.load(Relaxed),
+            misses: counts.misses.load(Relaxed),
+            stale_reads: counts.stale_reads.load(Relaxed),
+            loads: counts.loads.load(Relaxed),
+            load_errors: counts.load_errors.load(Relaxed),
+            ..self.store.usage()
+        }
+    }
+
+    /// Returns whether `entry` may be served if the loader fails.
+    pub(super) fn is_usable(&self, entry: &Entry) -> bool {
+        entry.age(Instant::now()) < entry.ttl.saturating_add(self.settings.stale_if_error)
+    }
+
+    pub(super) fn usable(&self, id: &[u8]) -> Option<Entry> {
+        self.store.get(id).filter(|entry| self.is_usable(entry))
+    }
+
+    /// Returns whether `peer` has a later release than 0.4.0.
+    pub(super) fn is_upgraded(&self, peer: &Participant) -> bool {
+        self.shared().lookup.view.load().supports(&peer.node, Capability::BATCHES)
+    }
+
+    pub(super) fn task_id(&self, id: &[u8]) -> TaskId {
+        TaskId { service: self.id.to_string(), key: ring_key(id) }
+    }
+
+    /// Sends a call about the key `id`. Returns `None` if it gets no reply.
+    pub(super) async fn call<C: Call>(
+        &self,
+        to: &Participant,
+        id: &[u8],
+        call: &C,
+        timeout: Duration,
+    ) -> Option<C::Reply> {
+        let to = Address { node: &to.node, service: &self.id.name, version: to.version };
+        let when_full = if deadlock::is_in_task() { WhenFull::Fail } else { WhenFull::Wait };
+        let reply = calls::send(self.shared(), to, &ring_key(id), call, timeout, when_full).await;
+        reply.inspect_err(|error| debug!(?to, call = C::METHOD, %error, "no reply")).ok()
+    }
+
+    /// Runs `work` to its end, even if the caller is cancelled.
+    pub(super) async fn detached<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, CacheError>> + Send + 'static,
+    ) -> Result<T, CacheError> {
+        let (sender, result) = oneshot::channel();
+        self.shared().context.spawn(async move { drop(sender.send(work.await)) });
+        result.await.unwrap_or_else(|_| Err(self.not_running()))
+    }
+
+    pub(super) fn not_running(&self) -> CacheError {
+        CacheError::NotRunning(self.settings.name.clone())
+    }
+}
+
+/// Returns the key that places `id` on the ring.
+pub(super) fn ring_key(id: &[u8]) -> Key {
+    Key::new(format!("{:016x}", SipHasher13::new().hash(id))).expect("hex digits are a valid key")
+}

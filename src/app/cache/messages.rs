@@ -1,0 +1,208 @@
+//! The calls between the nodes of a cache. In each, `id` identifies a key, and `group` is the digest of the sender's group.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    app::{encoding::fields::Fields, services::calls::Call},
+    core::services::Participant,
+    key::NodeName,
+};
+
+/// The most bytes of keys in one call, with their envelopes. A relayed call may have 256 KiB.
+pub(super) const CALL_BYTES_MAX: usize = 200 << 10;
+
+/// Asks a node for a fresh value, which it loads if necessary.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Get {
+    pub(super) id: Bytes,
+    /// The loader's argument.
+    pub(super) key: Bytes,
+    /// Release 0.4.0 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) purpose: Option<Purpose>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Purpose {
+    Read,
+    /// Only a value below this age will do.
+    Refresh(Duration),
+    /// The sender's loader has failed. The receiver only runs its own.
+    Retry,
+}
+
+/// Like [`Get`], for many keys. A reply is `None` if it does not fit beside the others.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetMany(pub(super) Vec<Get>);
+
+/// Asks a node for the value that it holds, even if that has expired.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Peek {
+    pub(super) id: Bytes,
+    /// Whether the sender reads [`Details`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) details: bool,
+}
+
+/// The reply to [`Get`] and [`Peek`].
+#[derive(Serialize, Deserialize)]
+pub(super) enum Found {
+    /// A value or an absence. It has an age instead of a time, so that clocks need not agree.
+    Entry {
+        value: Option<Bytes>,
+        age: Duration,
+        group: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<Details>,
+    },
+    /// The loader has failed.
+    Failed {
+        node: NodeName,
+        reason: String,
+    },
+    /// The loader is running on that node.
+    Loading,
+    Nothing,
+}
+
+/// What release 0.4.0 does not know of an entry.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Details {
+    pub(super) fields: Option<Fields>,
+    /// The lifetime, if the loader has set one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ttl: Option<Duration>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_fallback: bool,
+    /// How long the sender took to reply. The rest of the round trip adds to the age, so that no transfer makes a value younger.
+    pub(super) took_us: Option<u64>,
+}
+
+/// Asks an owner to copy a value from the sender.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Replicate {
+    pub(super) id: Bytes,
+    pub(super) from: NodeName,
+}
+
+/// One round of an invalidation. The reply says whether it counts.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Invalidate {
+    pub(super) id: Bytes,
+    /// Further keys. Release 0.4.0 would ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) more: Vec<Bytes>,
+    /// Tells concurrent invalidations of a key apart.
+    pub(super) nonce: u64,
+    pub(super) round: Round,
+    pub(super) group: u64,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Round {
+    Block,
+    Unblock,
+}
+
+/// Exchanges the numbers of [missed invalidations](crate::core::services::Coherence). The reply is `None` while the
+/// groups differ.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Compare {
+    pub(super) from: Participant,
+    pub(super) missed: u64,
+    pub(super) group: u64,
+}
+
+impl Call for Get {
+    type Reply = Found;
+    const METHOD: &'static str = "get";
+}
+
+impl Call for GetMany {
+    type Reply = Vec<Option<Found>>;
+    const METHOD: &'static str = "get-many";
+}
+
+impl Call for Peek {
+    type Reply = Found;
+    const METHOD: &'static str = "peek";
+}
+
+impl Call for Replicate {
+    type Reply = ();
+    const METHOD: &'static str = "replicate";
+}
+
+impl Call for Invalidate {
+    type Reply = bool;
+    const METHOD: &'static str = "invalidate";
+}
+
+impl Call for Compare {
+    type Reply = Option<u64>;
+    const METHOD: &'static str = "compare";
+}
+
+/// Splits `items` into lists that fit into a call. `size` returns the bytes of an item.
+pub(super) fn into_calls<T>(items: impl IntoIterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut calls: Vec<Vec<T>> = Vec::new();
+    let mut bytes = 0;
+    for item in items {
+        bytes += size(&item);
+        match calls.last_mut() {
+            Some(call) if bytes <= CALL_BYTES_MAX => call.push(item),
+            _ => {
+                bytes = size(&item);
+                calls.push(vec![item]);
+            }
+        }
+    }
+    calls
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::app::services::calls::encode;
+
+    #[test]
+    fn the_wire_form_is_pinned() {
+        let id = || Bytes::from("k");
+        let node = || NodeName::new("n").unwrap();
+        let from = Participant { node: node(), incarnation: 1, version: 2 };
+        let pinned: [(Bytes, &[u8]); 10] = [
+            (
+                encode(&GetMany(vec![Get { id: id(), key: id(), purpose: Some(Purpose::Retry) }])),
+                b"\x81\xa3bidAkckeyAkgpurposeeRetry",
+            ),
+            (
+                encode(&Details { is_fallback: true, ..Details::default() }),
+                b"\xa3ffields\xf6kis_fallback\xf5gtook_us\xf6",
+            ),
+            (encode(&Get { id: id(), key: id(), purpose: None }), b"\xa2bidAkckeyAk"),
+            (encode(&Peek { id: id(), details: false }), b"\xa1bidAk"),
+            (encode(&Replicate { id: id(), from: node() }), b"\xa2bidAkdfroman"),
+            (encode(&(Found::Loading, Found::Nothing, Round::Unblock)), b"\x83gLoadinggNothinggUnblock"),
+            (encode(&Found::Failed { node: node(), reason: "r".into() }), b"\xa1fFailed\xa2dnodeanfreasonar"),
+            (
+                encode(&Found::Entry { value: None, age: Duration::new(1, 2), group: 3, details: None }),
+                b"\xa1eEntry\xa3evalue\xf6cage\xa2dsecs\x01enanos\x02egroup\x03",
+            ),
+            (
+                encode(&Invalidate { id: id(), more: Vec::new(), nonce: 1, round: Round::Block, group: 2 }),
+                b"\xa4bidAkenonce\x01eroundeBlockegroup\x02",
+            ),
+            (
+                encode(&Compare { from, missed: 3, group: 4 }),
+                b"\xa3dfrom\xa3dnodeankincarnation\x01gversion\x02fmissed\x03egroup\x04",
+            ),
+        ];
+        for (encoded, expected) in pinned.iter() {
+            assert_eq!(encoded, expected);
+        }
+    }
+}

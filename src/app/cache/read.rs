@@ -1,0 +1,291 @@
+//! Decides what a reader gets, and how long it waits. Readers are the application and peers.
+
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, join_all, ready},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
+
+use super::{
+    batch::Batch,
+    codec::Value,
+    entry::Entry,
+    error::CacheError,
+    find::{Role, satisfies},
+    local::{Loaded, Local, Stage},
+    messages::{Found, Get, GetMany, Peek, Purpose},
+    slots,
+    transfer::Arrival,
+};
+use crate::{
+    app::{
+        encoding::{fields::Fields, value},
+        services::deadlock,
+    },
+    core::services::{Reload, ReloadStep},
+    key::Key,
+};
+
+/// The size of a [`Found`] beside its value, fields or error.
+const ENVELOPE_BYTES: usize = 160;
+
+type ReadResult = Result<Option<Value>, CacheError>;
+
+enum Plan {
+    Serve(Entry),
+    Find(Search),
+}
+
+#[derive(Default)]
+struct Search {
+    /// After this time, a stale value will do.
+    stale_after: Option<Duration>,
+    /// Set for the read that has started the reload.
+    reload: Option<Arc<Mutex<Reload>>>,
+}
+
+impl Local {
+    /// Returns the local value or absence, if it is fresh and no refresh has to start.
+    pub(super) fn hit(&self, id: &[u8]) -> Option<Option<Value>> {
+        let now = Instant::now();
+        if !self.has_lease(now) {
+            return None;
+        }
+        let entry = self.store.get(id)?;
+        let age = entry.age(now);
+        if age >= entry.ttl || (age >= self.settings.refresh_after && self.may_reload(&entry)) {
+            return None;
+        }
+        self.counts.hits.fetch_add(1, Relaxed);
+        Some(entry.value)
+    }
+
+    /// Handles the application's read that is no plain hit.
+    pub(super) async fn get(self: Arc<Self>, get: Get) -> ReadResult {
+        let read = async {
+            let has_lease = self.acquire_lease().await;
+            self.read(&get, Role::Caller, has_lease).await
+        };
+        self.deliver(&get, read.boxed()).await
+    }
+
+    pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<ReadResult> {
+        let has_lease = self.acquire_lease().await;
+        let reads = self.read_many(gets, Role::Caller, has_lease);
+        let deliveries: Vec<_> = gets.iter().zip(reads).map(|(get, read)| self.deliver(get, read)).collect();
+        join_all(deliveries).await
+    }
+
+    /// Waits for a read within the request timeout, unless it is part of a deadlock.
+    async fn deliver(&self, get: &Get, read: BoxFuture<'_, Loaded>) -> ReadResult {
+        let context = &self.shared().context;
+        let loader = || {
+            let task = self.task_id(&get.id);
+            let leader = self.group().owners(&task.key).next().map(|leader| leader.node.clone());
+            (leader.unwrap_or_else(|| context.name.clone()), task)
+        };
+        let watched = pin!(deadlock::watch(self.shared(), loader, read));
+        let found = timeout(context.config.request_patience, slots::lend(watched));
+        let entry = match context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())? {
+            Ok(found) => found.map_err(CacheError::Cycle)??,
+            Err(_) => self
+                .fallback(get)
+                .ok_or_else(|| CacheError::Timeout(format!("a value of the cache {}", self.settings.name)))?,
+        };
+        if entry.is_fallback && !entry.is_fresh(Instant::now()) {
+            self.counts.stale_reads.fetch_add(1, Relaxed);
+        }
+        Ok(entry.value)
+    }
+
+    async fn read(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Loaded {
+        match self.plan(get, role, has_lease) {
+            Plan::Serve(entry) => Ok(entry),
+            Plan::Find(Search { stale_after: None, .. }) => self.find(get, role, None).await,
+            Plan::Find(Search { stale_after, reload }) => {
+                self.wait(get, stale_after, self.spawn_search(get.clone(), role, reload)).boxed().await
+            }
+        }
+    }
+
+    /// Starts the reads of `gets` as one batch.
+    fn read_many<'a>(
+        self: &'a Arc<Self>,
+        gets: impl IntoIterator<Item = &'a Get>,
+        role: Role,
+        has_lease: bool,
+    ) -> Vec<BoxFuture<'a, Loaded>> {
+        let mut reads = Vec::new();
+        let mut searches = Vec::new();
+        let batch = Arc::new(Batch::new());
+        for get in gets {
+            match self.plan(get, role, has_lease) {
+                Plan::Serve(entry) => reads.push(ready(Ok(entry)).boxed()),
+                Plan::Find(Search { stale_after, reload }) => {
+                    let (sender, result) = oneshot::channel();
+                    searches.push(self.clone().search(get.clone(), role, reload, Some(batch.clone()), sender));
+                    reads.push(self.wait(get, stale_after, result).boxed());
+                }
+            }
+        }
+        let local = self.clone();
+        self.shared().context.spawn(async move { local.drive(&batch, join_all(searches)).await });
+        reads
+    }
+
+    fn plan(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Plan {
+        let may_use_store = has_lease && get.purpose != Some(Purpose::Retry);
+        let held = if may_use_store { self.usable(&get.id) } else { None };
+        let is_hit = held.as_ref().is_some_and(|entry| satisfies(entry, get));
+        if role == Role::Caller {
+            let counter = if is_hit { &self.counts.hits } else { &self.counts.misses };
+            counter.fetch_add(1, Relaxed);
+        }
+        let stale_timeout = self.settings.stale_timeout;
+        let Some(entry) = held else {
+            // A neighbour may still have a stale value.
+            let may_be_stale = may_use_store && !self.settings.stale_if_error.is_zero();
+            return Plan::Find(Search { stale_after: may_be_stale.then_some(stale_timeout), reload: None });
+        };
+        if is_hit {
+            self.refresh_if_due(get, &entry);
+            return Plan::Serve(entry);
+        }
+        match self.begin_reload(get) {
+            Some((ReloadStep::ServeOld, _)) => Plan::Serve(entry.into_fallback()),
+            Some((ReloadStep::Wait(left), _)) => Plan::Find(Search { stale_after: Some(left), reload: None }),
+            Some((ReloadStep::Start, reload)) => {
+                Plan::Find(Search { stale_after: Some(stale_timeout), reload: Some(reload) })
+            }
+            None => Plan::Find(Search::default()),
+        }
+    }
+
+    fn refresh_if_due(self: &Arc<Self>, get: &Get, entry: &Entry) {
+        let max_age = self.settings.refresh_after;
+        if entry.age(Instant::now()) >= max_age
+            && let Some((ReloadStep::Start, reload)) = self.begin_reload(get)
+        {
+            let refresh = Get { purpose: Some(Purpose::Refresh(max_age)), ..get.clone() };
+            drop(self.spawn_search(refresh, Role::Caller, Some(reload)));
+        }
+    }
+
+    fn may_reload(&self, entry: &Entry) -> bool {
+        entry.reload.as_ref().is_none_or(|reload| lock(reload).may_start(self.shared().context.uptime()))
+    }
+
+    fn begin_reload(&self, get: &Get) -> Option<(ReloadStep, Arc<Mutex<Reload>>)> {
+        let reload = self.store.reload(&get.id)?;
+        let step = lock(&reload).on_read(self.shared().context.uptime(), self.settings.stale_timeout);
+        Some((step, reload))
+    }
+
+    fn spawn_search(
+        self: &Arc<Self>,
+        get: Get,
+        role: Role,
+        reload: Option<Arc<Mutex<Reload>>>,
+    ) -> oneshot::Receiver<Loaded> {
+        let (sender, result) = oneshot::channel();
+        self.shared().context.spawn(self.clone().search(get, role, reload, None, sender));
+        result
+    }
+
+    /// Finds a value, whether or not the reader still waits.
+    async fn search(
+        self: Arc<Self>,
+        get: Get,
+        role: Role,
+        reload: Option<Arc<Mutex<Reload>>>,
+        batch: Option<Arc<Batch>>,
+        reader: oneshot::Sender<Loaded>,
+    ) {
+        let loaded = self.find(&get, role, batch.as_deref()).await;
+        if let Some(reload) = reload {
+            lock(&reload).ended(self.shared().context.uptime(), loaded.as_ref().is_ok_and(|entry| !entry.is_fallback));
+        }
+        let _ = reader.send(loaded);
+    }
+
+    /// Waits for the result of a search, or for the time at which a stale value will do.
+    async fn wait(&self, get: &Get, stale_after: Option<Duration>, result: oneshot::Receiver<Loaded>) -> Loaded {
+        let stale = async {
+            tokio::time::sleep(stale_after?).await;
+            self.acquire_lease().await;
+            // The store is read again, because the value may have been invalidated.
+            self.fallback(get)
+        };
+        tokio::select! {
+            biased;
+            loaded = result => loaded.unwrap_or_else(|_| Err(self.not_running())),
+            Some(entry) = stale => Ok(entry),
+        }
+    }
+
+    fn fallback(&self, get: &Get) -> Option<Entry> {
+        if self.has_lease(Instant::now()) { self.usable(&get.id).map(Entry::into_fallback) } else { None }
+    }
+
+    pub(super) async fn on_get(self: Arc<Self>, _: Key, mut get: Get) -> Found {
+        let Some(arrival) = self.admit(get.purpose.is_some()).await else { return Found::Nothing };
+        if !(self.loaders.understands)(&get.key) {
+            return Found::Nothing;
+        }
+        get.purpose.get_or_insert(Purpose::Read);
+        arrival.reply(self.read(&get, Role::Leader, true).await)
+    }
+
+    pub(super) async fn on_get_many(self: Arc<Self>, _: Key, GetMany(gets): GetMany) -> Vec<Option<Found>> {
+        let mut replies: Vec<_> = gets.iter().map(|_| Some(Found::Nothing)).collect();
+        let Some(arrival) = self.admit(true).await else { return replies };
+        let (places, gets): (Vec<usize>, Vec<Get>) =
+            gets.into_iter().enumerate().filter(|(_, get)| (self.loaders.understands)(&get.key)).unzip();
+        let mut bytes = 0;
+        for (place, loaded) in places.into_iter().zip(join_all(self.read_many(&gets, Role::Leader, true)).await) {
+            let found = (bytes <= value::BYTES_MAX).then(|| arrival.reply(loaded));
+            bytes += found.as_ref().map_or(0, size_bytes);
+            replies[place] = found.filter(|_| bytes <= value::BYTES_MAX);
+        }
+        replies
+    }
+
+    pub(super) async fn on_peek(self: Arc<Self>, _: Key, Peek { id, details }: Peek) -> Found {
+        let Some(arrival) = self.admit(details).await else { return Found::Nothing };
+        if self.flights.is_running(&(self.store.ticket(&id).serial, Stage::Load)) {
+            return Found::Loading;
+        }
+        self.usable(&id).map_or(Found::Nothing, |entry| arrival.reply(Ok(entry)))
+    }
+
+    /// Returns `None` if this node may not serve peers.
+    async fn admit(&self, reads_details: bool) -> Option<Arrival> {
+        let at = Instant::now();
+        let has_lease = self.has_lease(at) || self.acquire_lease().boxed().await;
+        has_lease.then(|| Arrival { at, group: self.group().digest, reads_details, codec: self.codec })
+    }
+}
+
+fn size_bytes(found: &Found) -> usize {
+    let content = match found {
+        Found::Entry { value: Some(value), details: Some(details), .. } => {
+            value.len() + details.fields.as_ref().map_or(0, Fields::size_bytes)
+        }
+        Found::Failed { reason, .. } => reason.len(),
+        _ => 0,
+    };
+    content + ENVELOPE_BYTES
+}
+
+fn lock(reload: &Mutex<Reload>) -> MutexGuard<'_, Reload> {
+    reload.lock().expect("no panic under this lock")
+}

@@ -1,0 +1,193 @@
+//! The table of one actor type's keys on this node, and the accounting of lost state.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use futures::future::BoxFuture;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{behavior::Behavior, instance::Instance, protocol::Protocol, surrendered::Surrendered};
+use crate::{
+    app::services::{CurrentGroup, Home},
+    core::services::{
+        Group, Silences,
+        handoff::{Handoff, Place, Slot, Vote},
+    },
+    key::Key,
+};
+
+pub(super) const SUPERSEDED: &str = "another instance with a higher fence has replaced it";
+/// The most claims in progress, and the most offers. It bounds their streams, and the state in transit.
+const CONCURRENT_MOVES: usize = 32;
+
+/// Returns the driver of a new entry.
+type Drive = fn(Arc<Host>, Key, Arc<Notify>) -> BoxFuture<'static, ()>;
+/// The instance for a caller, `None` if it belongs elsewhere, or why it did not start.
+pub(super) type Located = Result<Option<Arc<Instance>>, String>;
+
+/// An actor type on a running node.
+pub(super) struct Host {
+    pub(super) home: Home,
+    pub(super) protocol: &'static Protocol,
+    pub(super) behavior: Arc<dyn Behavior>,
+    /// Whether the actors hand over any state.
+    pub(super) has_state: bool,
+    pub(super) claims: Semaphore,
+    /// For claims that callers wait for, so that they pass those of a large move.
+    pub(super) urgent_claims: Semaphore,
+    /// How many claims this node has made.
+    pub(super) claimed: AtomicU64,
+    /// Notified when another node has taken a state.
+    pub(super) handed_off: Notify,
+    /// Cancelled when a departing node gives up its handoffs.
+    pub(super) overdue: CancellationToken,
+    silences: Mutex<Silences>,
+    pub(super) offers: Semaphore,
+    pub(super) surrendered: Surrendered,
+    drive: Drive,
+    group: CurrentGroup,
+    entries: Mutex<BTreeMap<Key, Entry>>,
+}
+
+/// A key with an instance, parked state or waiting callers. Each entry has a driver task, which removes it.
+pub(super) struct Entry {
+    pub(super) slot: Slot,
+    pub(super) instance: Option<Arc<Instance>>,
+    /// The callers that wait for an instance to start.
+    pub(super) callers: Vec<oneshot::Sender<Located>>,
+    /// Wakes the driver.
+    pub(super) changed: Arc<Notify>,
+    /// Set when it is this key's turn to move. The mover waits until it is dropped.
+    pub(super) turn: Option<oneshot::Sender<()>>,
+}
+
+impl Entry {
+    /// Has the instance stop now, if it belongs elsewhere. Returns `None` if it was told so before.
+    pub(super) fn hurry(&mut self) -> Option<oneshot::Receiver<()>> {
+        if self.turn.is_some() {
+            return None;
+        }
+        let (turn, ended) = oneshot::channel();
+        self.turn = Some(turn);
+        self.changed.notify_one();
+        Some(ended)
+    }
+
+    pub(super) fn answer_callers(&mut self, located: &Located) {
+        for caller in self.callers.drain(..) {
+            let _ = caller.send(located.clone());
+        }
+    }
+}
+
+impl Host {
+    pub(super) fn new(home: Home, behavior: Arc<dyn Behavior>, drive: Drive) -> Self {
+        let config = &home.shared.context.config;
+        // A claim is repeated within the time to settle.
+        let grace = home.grace_period.min((config.request_patience / 2).saturating_sub(config.profile.settle()));
+        let protocol = behavior.protocol();
+        let group = CurrentGroup::new(&home.shared, protocol.service_id());
+        Self {
+            silences: Silences::new(protocol.service_id().name, grace, group.load(&home.shared)).into(),
+            group,
+            urgent_claims: Semaphore::new(CONCURRENT_MOVES),
+            claimed: AtomicU64::new(0),
+            handed_off: Notify::new(),
+            overdue: CancellationToken::new(),
+            home,
+            protocol,
+            has_state: behavior.hand_over().is_some(),
+            behavior,
+            drive,
+            claims: Semaphore::new(CONCURRENT_MOVES),
+            offers: Semaphore::new(CONCURRENT_MOVES),
+            surrendered: Surrendered::default(),
+            entries: Mutex::default(),
+        }
+    }
+
+    /// Follows the other hosts, and tells them while this one has no actors. Only types with state need that.
+    pub(super) async fn watch_hosts(self: Arc<Self>) {
+        let context = &self.home.shared.context;
+        let mut views = self.home.shared.lookup.view.subscribe();
+        loop {
+            drop(self.silences());
+            self.announce_idleness();
+            let _ = tokio::time::timeout(context.config.profile.gossip_interval, views.changed()).await;
+        }
+    }
+
+    fn announce_idleness(&self) {
+        let entries = self.entries();
+        let mut idle_types = self.home.shared.context.services.idle_types.lock().expect("no panic under this lock");
+        if entries.is_empty() {
+            idle_types.insert(self.protocol.service_id(), self.claimed.load(Ordering::Relaxed));
+        } else {
+            idle_types.remove(&self.protocol.service_id());
+        }
+    }
+
+    /// Returns the silent hosts as of now, and reports those that are lost.
+    pub(super) fn silences(&self) -> MutexGuard<'_, Silences> {
+        let context = &self.home.shared.context;
+        let mut silences = self.silences.lock().expect("no panic under this lock");
+        for node in silences.observe(context.uptime(), &self.group()) {
+            warn!(actor = self.protocol.name(), %node, "a host has died; the state of its actors is lost, unless it returns");
+            context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
+        }
+        silences
+    }
+
+    /// Returns this node's vote on a key that it does not have.
+    pub(super) fn vacancy(&self, key: &Key) -> Vote {
+        if self.has_state { self.silences().vote(key) } else { Vote::Vacant }
+    }
+
+    /// Logs and counts that the state of `key` is lost, if this actor type hands over any.
+    pub(super) fn report_loss(&self, key: &Key, reason: &str) {
+        if self.has_state {
+            warn!(actor = self.protocol.name(), %key, reason, "an actor's state is lost");
+            self.home.shared.context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Drops state that will have no successor.
+    pub(super) fn discard(&self, key: &Key, handoff: Option<Handoff>, reason: &str) {
+        if handoff.is_some_and(|handoff| handoff.memory.is_some() && !handoff.is_blank) {
+            self.report_loss(key, reason);
+        }
+    }
+
+    pub(super) fn group(&self) -> Arc<Group> {
+        self.group.load(&self.home.shared)
+    }
+
+    pub(super) fn place(&self, key: &Key) -> Place {
+        match self.surrendered.to(&self.home.shared, key) {
+            Some(node) => Place::At(node, self.protocol.version()),
+            None => self.group().place(key, self.home.shared.context.services.departing.is_cancelled()),
+        }
+    }
+
+    /// Changes the entry of `key`. A new entry gets a driver.
+    pub(super) fn with_entry<T>(self: &Arc<Self>, key: &Key, change: impl FnOnce(&mut Entry) -> T) -> T {
+        change(self.entries().entry(key.clone()).or_insert_with(|| {
+            let shared = &self.home.shared;
+            let changed = Arc::<Notify>::default();
+            let driver = (self.drive)(self.clone(), key.clone(), changed.clone());
+            shared.context.spawn(shared.context.services.holders.track_future(driver));
+            Entry { slot: Slot::default(), instance: None, callers: Vec::new(), changed, turn: None }
+        }))
+    }
+
+    pub(super) fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
+        self.entries.lock().expect("no panic under this lock")
+    }
+}

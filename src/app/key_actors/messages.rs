@@ -1,0 +1,150 @@
+//! The messages to an actor's host: requests from callers, and the calls of the handoff protocol.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::payload::Payload;
+use crate::{
+    app::services::calls::Call,
+    core::services::{
+        Participant,
+        handoff::{Verdict, Vote},
+    },
+    key::NodeName,
+};
+
+/// The start of the error for a call that a host refuses, because too many wait.
+pub(super) const TOO_MANY_CALLS: &str = "too many calls wait for this node's actors";
+
+/// A JSON message under the actor type's own name. Release 0.3.0 knows all variants but `Deliver`.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Order<R = Payload> {
+    /// A request for the instance.
+    Ask(R),
+    /// The named node is starting an instance: stop the local one and return its state.
+    GiveUp(NodeName),
+    /// The previous host has stopped its instance and sends the state.
+    TakeOver(JsonHandoff),
+    /// Like `Ask`, but [`Outcome::Delivered`] precedes a reply that takes a while.
+    Deliver(R),
+}
+
+/// An actor's state as release 0.3.0 passes it on.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct JsonHandoff {
+    pub(super) fence: u64,
+    pub(super) memory: Option<Value>,
+}
+
+/// The reply to an [`Order`].
+#[derive(Serialize, Deserialize)]
+pub(super) enum Outcome<R = Payload> {
+    /// The instance's reply.
+    Reply(R),
+    /// The instance is not here, and the request can be sent again.
+    Elsewhere,
+    /// To `GiveUp`: the state, if there was an instance.
+    GaveUp(Option<JsonHandoff>),
+    /// To `TakeOver`.
+    TakenOver,
+    /// The request has left the queue. Another outcome follows.
+    Delivered,
+    /// The handler has returned without a reply, so the caller no longer waits for the mailbox. Another outcome follows.
+    Deferred,
+}
+
+impl<R> Order<R> {
+    pub(super) fn map<T>(self, convert: fn(R) -> T) -> Order<T> {
+        match self {
+            Self::Ask(request) => Order::Ask(convert(request)),
+            Self::GiveUp(node) => Order::GiveUp(node),
+            Self::TakeOver(handoff) => Order::TakeOver(handoff),
+            Self::Deliver(request) => Order::Deliver(convert(request)),
+        }
+    }
+
+    pub(super) fn with_borrowed_request(&self) -> Order<&R> {
+        match self {
+            Self::Ask(request) => Order::Ask(request),
+            Self::GiveUp(node) => Order::GiveUp(node.clone()),
+            Self::TakeOver(handoff) => Order::TakeOver(handoff.clone()),
+            Self::Deliver(request) => Order::Deliver(request),
+        }
+    }
+}
+
+impl<R> Outcome<R> {
+    pub(super) fn map<T>(self, convert: fn(R) -> T) -> Outcome<T> {
+        match self {
+            Self::Reply(reply) => Outcome::Reply(convert(reply)),
+            Self::Elsewhere => Outcome::Elsewhere,
+            Self::GaveUp(handoff) => Outcome::GaveUp(handoff),
+            Self::TakenOver => Outcome::TakenOver,
+            Self::Delivered => Outcome::Delivered,
+            Self::Deferred => Outcome::Deferred,
+        }
+    }
+}
+
+/// Asks for permission to start an instance.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Claim {
+    /// The digest of the claimant's group. If it differs, the claimant may not be asking the node that has the state.
+    pub(super) group: u64,
+    pub(super) version: u16,
+    /// The claimant, and the number of this claim. Release 0.4.0 sends none, and knows no votes about silent hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) from: Option<(Participant, u64)>,
+}
+
+impl Call for Claim {
+    type Reply = Vote;
+    const METHOD: &'static str = "claim";
+}
+
+/// Asks the host to claim parked state.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) fence: u64,
+}
+
+impl Call for Offer {
+    type Reply = Verdict;
+    const METHOD: &'static str = "offer";
+}
+
+/// Confirms that the sender has taken over parked state.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Release {
+    pub(super) fence: u64,
+}
+
+impl Call for Release {
+    type Reply = ();
+    const METHOD: &'static str = "release";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{app::services::calls::encode, core::services::handoff::Handoff};
+
+    #[test]
+    fn requests_and_replies_are_pinned() {
+        let orders = [Order::Ask(7), Order::Deliver(7)];
+        let orders = orders.each_ref().map(Order::with_borrowed_request);
+        assert_eq!(serde_json::to_string(&orders).unwrap(), r#"[{"Ask":7},{"Deliver":7}]"#);
+        let outcomes = [Outcome::Reply(7), Outcome::Elsewhere, Outcome::Delivered, Outcome::Deferred];
+        assert_eq!(serde_json::to_string(&outcomes).unwrap(), r#"[{"Reply":7},"Elsewhere","Delivered","Deferred"]"#);
+    }
+
+    #[test]
+    fn the_wire_form_is_pinned() {
+        assert_eq!(encode(&Claim { group: 7, version: 1, from: None }), &b"\xa2egroup\x07gversion\x01"[..]);
+        assert_eq!(encode(&(Offer { fence: 7 }, Release { fence: 7 })), &b"\x82\xa1efence\x07\xa1efence\x07"[..]);
+        let parked = Vote::Parked(Handoff { fence: 7, version: 1, is_blank: false, memory: Some("x".into()) });
+        assert_eq!(encode(&parked), &b"\xa1fParked\xa3efence\x07gversion\x01fmemoryAx"[..]);
+        assert_eq!(encode(&[Vote::Vacant, Vote::Busy, Vote::OtherVersion]), &b"\x83fVacantdBusylOtherVersion"[..]);
+        assert_eq!(encode(&[Verdict::Keep, Verdict::Taken, Verdict::Superseded]), &b"\x83dKeepeTakenjSuperseded"[..]);
+    }
+}

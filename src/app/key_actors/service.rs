@@ -1,0 +1,183 @@
+//! Registers an actor type with its node, and handles the messages of callers and other hosts.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
+use tokio::sync::oneshot;
+
+use super::{
+    actor::KeyActor,
+    behavior::Behavior,
+    driver::Driver,
+    host::Host,
+    instance::Delivery,
+    messages::{Claim, Offer, Order, Outcome, Release, TOO_MANY_CALLS},
+    payload::Payload,
+};
+use crate::{
+    app::services::{
+        Home, Service,
+        calls::{Link, linked, serve},
+    },
+    core::{
+        membership::ServiceId,
+        services::handoff::{MeetingRule, Place, Verdict, Vote},
+    },
+    key::Key,
+    provider::{BoxError, Handlers},
+    runtime::context::ACTOR_CALLS_MAX,
+};
+
+/// A reply that takes longer is preceded by [`Outcome::Delivered`].
+const QUICK_REPLY: Duration = Duration::from_millis(5);
+
+/// An actor type before its node starts.
+pub(crate) struct ActorType {
+    behavior: Arc<dyn Behavior>,
+    link: Link<Host>,
+}
+
+impl ActorType {
+    pub(crate) fn new<A: KeyActor>(make: impl Fn() -> A + Send + Sync + 'static) -> Self {
+        Self { behavior: Arc::new(make), link: Link::default() }
+    }
+}
+
+impl Service for ActorType {
+    fn id(&self) -> ServiceId {
+        self.behavior.protocol().service_id()
+    }
+
+    fn register(&self, handlers: Handlers) -> Handlers {
+        let id = self.id();
+        let service = (id.name.as_str(), id.version);
+        let link = self.link.clone();
+        let behavior = self.behavior.clone();
+        let handlers = handlers.on_any_key(&self.behavior.protocol().orders, move |key, text, accepted| {
+            let order = behavior.decode_order(text)?;
+            let outcomes = match linked(&link) {
+                Ok(host) => host.on_order(key, order),
+                Err(_) => stream::iter([Ok(Outcome::Elsewhere)]).boxed(),
+            };
+            let behavior = behavior.clone();
+            Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
+        });
+        let handlers = serve(handlers, service, &self.link, Host::on_claim);
+        let handlers = serve(handlers, service, &self.link, Host::on_offer);
+        serve(handlers, service, &self.link, Host::on_release)
+    }
+
+    fn start(self: Box<Self>, home: Home) {
+        let host = Arc::new(Host::new(home, self.behavior, |host, key, changed| Driver::new(host, key, changed).run()));
+        let _ = self.link.set(Arc::downgrade(&host));
+        let context = &host.home.shared.context;
+        context.spawn(host.clone().keep_moving());
+        context.spawn(host.clone().limit_departure());
+        if host.has_state {
+            context.spawn(host.clone().watch_hosts());
+        }
+    }
+}
+
+impl Host {
+    fn on_order(self: Arc<Self>, key: Key, order: Order) -> BoxStream<'static, Result<Outcome, BoxError>> {
+        let only = |outcome| stream::iter([outcome]).boxed();
+        let outcomes = async move {
+            let (request, confirms) = match order {
+                Order::Ask(request) => (request, false),
+                Order::Deliver(request) => (request, true),
+                Order::GiveUp(to) => return only(Ok(self.on_give_up(&key, to).boxed().await)),
+                Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
+            };
+            let Ok(permit) = self.home.shared.context.services.actor_calls.clone().try_acquire_owned() else {
+                return only(Err(format!("{TOO_MANY_CALLS}; the limit is {ACTOR_CALLS_MAX}").into()));
+            };
+            let (handled, mut outcome) = match self.deliver(&key, request).await {
+                Ok(Some(delivery)) => (delivery.handled(), delivery.outcome().inspect(move |_| drop(permit)).boxed()),
+                Ok(None) => return only(Ok(Outcome::Elsewhere)),
+                Err(error) => return only(Err(error.into())),
+            };
+            if !confirms {
+                return only(outcome.await);
+            }
+            if let Ok(outcome) = tokio::time::timeout(QUICK_REPLY, &mut outcome).await {
+                return only(outcome);
+            }
+            let rest = async move {
+                tokio::select! {
+                    biased;
+                    outcome = &mut outcome => only(outcome),
+                    () = handled => only(Ok(Outcome::Deferred)).chain(outcome.into_stream()).boxed(),
+                }
+            };
+            only(Ok(Outcome::Delivered)).chain(rest.flatten_stream()).boxed()
+        };
+        outcomes.flatten_stream().boxed()
+    }
+
+    /// Passes `request` to the instance, which is started if necessary. Returns `None` if it is not here.
+    async fn deliver(self: &Arc<Self>, key: &Key, request: Payload) -> Result<Option<Delivery>, String> {
+        let (caller, located) = oneshot::channel();
+        self.with_entry(key, |entry| match &entry.instance {
+            Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
+            None => {
+                entry.callers.retain(|caller| !caller.is_closed());
+                if entry.callers.is_empty() {
+                    entry.changed.notify_one();
+                }
+                entry.callers.push(caller);
+            }
+        });
+        let Some(instance) = located.await.unwrap_or(Ok(None))? else { return Ok(None) };
+        match instance.deliver(request).await {
+            None => instance.start_failure().map_or(Ok(None), |error| Err(format!("the actor did not start: {error}"))),
+            delivery => Ok(delivery),
+        }
+    }
+
+    async fn on_claim(self: Arc<Self>, key: Key, claim: Claim) -> Vote {
+        if claim.group != self.group().digest {
+            return Vote::Busy;
+        }
+        let own = self.protocol.version();
+        let keeps_version =
+            claim.version != own && !matches!(self.place(&key), Place::At(_, version) if version != own);
+        if let Some((host, number)) = claim.from.clone().filter(|_| self.has_state) {
+            self.silences().note_claim(host, number);
+        }
+        if let Some(entry) = self.entries().get_mut(&key) {
+            if entry.instance.is_some() {
+                entry.hurry();
+            }
+            match entry.slot.vote(keeps_version) {
+                Vote::Vacant => {}
+                vote => return vote,
+            }
+        }
+        match self.vacancy(&key) {
+            Vote::Awaited if claim.from.is_none() => Vote::Busy,
+            Vote::GivenUp if claim.from.is_none() => Vote::Vacant,
+            vote => vote,
+        }
+    }
+
+    async fn on_offer(self: Arc<Self>, key: Key, offer: Offer) -> Verdict {
+        self.with_entry(&key, |entry| {
+            entry.changed.notify_one();
+            entry
+                .slot
+                .offered(offer.fence, if self.has_state { MeetingRule::BothStates } else { MeetingRule::HigherFence })
+        })
+    }
+
+    async fn on_release(self: Arc<Self>, key: Key, release: Release) {
+        if let Some(entry) = self.entries().get_mut(&key) {
+            entry.slot.release(release.fence);
+            self.handed_off.notify_one();
+            entry.changed.notify_one();
+        }
+    }
+}

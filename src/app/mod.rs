@@ -1,0 +1,17 @@
+//! What applications build on: typed caches and actors.
+//!
+//! | folder | concern |
+//! | --- | --- |
+//! | `encoding` | the encodings of an application's values and messages |
+//! | `services` | what caches and actors have in common |
+//! | `key_actors` | actors with their state in memory |
+//! | `durable_actors` | actors with their state in a database |
+//! | `cache` | the typed cache |
+//!
+//! Each imports only those above it. `encoding` imports nothing of the node, because providers use it for their messages.
+
+pub(crate) mod cache;
+pub mod durable_actors;
+pub(crate) mod encoding;
+pub(crate) mod key_actors;
+pub(crate) mod services;
