@@ -132,9 +132,9 @@ mod app;
 mod client;
 pub mod config;
 mod core;
-mod durable;
 #[cfg(feature = "etcd-coordination")]
 pub mod etcd;
+mod fs;
 #[cfg(feature = "gateway")]
 pub mod gateway;
 #[cfg(any(not(doctest), all(feature = "files", feature = "gateway")))]

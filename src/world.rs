@@ -20,10 +20,8 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, TransportConfig, crypto};
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use self::resources::Resources;
-pub use crate::durable::{
-    About, About as Metadata, FileSystem, Listed, Listed as DirEntry, OpenAs, OpenFile, Space, Work,
-};
-use crate::{durable::Durable, key::NodeName, limits::Limits};
+pub use crate::fs::{About, About as Metadata, FileSystem, Listed, Listed as DirEntry, OpenAs, OpenFile, Space, Work};
+use crate::{fs::Durable, key::NodeName, limits::Limits};
 
 /// The requested socket buffer size, enough for a full send window. The kernel may grant less (`net.core.rmem_max`).
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;

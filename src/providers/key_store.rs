@@ -26,7 +26,7 @@ use futures::{
 use sha2::{Digest, Sha256};
 
 use crate::{
-    durable::{Durable, Space},
+    fs::{Durable, Space},
     key::{KEY_BYTES_MAX, Key},
     provider::{Capacity, ProviderError},
 };
@@ -355,7 +355,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        durable::testing::SmallDisk,
+        fs::testing::SmallDisk,
         providers::testing::{eventually, key},
     };
 

@@ -10,7 +10,7 @@ use std::{io, path::Path};
 
 use super::key_store::KeyStore;
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::Key,
     provider::{DataVersion, ProviderError},
 };

@@ -57,7 +57,7 @@ fn parse(bytes: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{durable::testing::SmallDisk, world::Machine};
+    use crate::{fs::testing::SmallDisk, world::Machine};
 
     #[tokio::test]
     async fn every_start_comes_after_the_last_even_if_the_clock_does_not() {

@@ -26,7 +26,7 @@ const LIBRARY: [&str; 34] = [
     "key",
     "limits",
     "hop",
-    "durable",
+    "fs",
     "world",
     "route_error",
     "provider",

@@ -193,7 +193,7 @@ mod tests {
             frames::tests::{coarse, record},
             state::Merged,
         },
-        durable::{
+        fs::{
             Durable,
             testing::{Fault, Faulty, SmallDisk},
         },

@@ -12,7 +12,7 @@ use super::{
     program::{Exit, Program},
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::{Key, KeyError},
     provider::{
         Body, CLIENT, Capacity, Description, Lane, Provider, ProviderError, ServeError, UpdateContext, UpdateError,

@@ -23,7 +23,7 @@ use super::{
     source::Source,
 };
 use crate::{
-    durable::PIECE_BYTES,
+    fs::PIECE_BYTES,
     key::{Key, NodeName},
     provider::{
         AtLeast, Body, DataVersion, ScrubThrottle, UpdateContext, UpdateError, VALIDATION, VERSION,

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::manifest::{Manifest, Object};
-use crate::{durable::PIECE_BYTES, key::Key, util::memory::SharedCache};
+use crate::{fs::PIECE_BYTES, key::Key, util::memory::SharedCache};
 
 /// The default memory limit, if the budget allows it. Manifests get a third of it.
 const DEFAULT_BYTES: u64 = 96 << 20;

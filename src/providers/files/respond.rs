@@ -16,7 +16,7 @@ use super::{
 };
 use crate::providers::parts::is_intact;
 use crate::{
-    durable::FileReader,
+    fs::FileReader,
     key::Key,
     provider::{
         AtLeast, Body, BoxError, CachedResponse, DataVersion, SECOND_OPINION, ServeError, VERSION, WholeKey, body,

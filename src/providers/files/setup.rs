@@ -10,7 +10,7 @@ use super::{
     upstream::Upstream,
 };
 use crate::{
-    durable::{Durable, FileSystem, Os},
+    fs::{Durable, FileSystem, Os},
     key::Key,
     provider::{Block, Freshness, Mount, UpdateError},
     providers::{

@@ -12,7 +12,7 @@ use super::{
     setup::Files,
 };
 use crate::{
-    durable::ignore_missing,
+    fs::ignore_missing,
     key::Key,
     provider::{ScrubThrottle, ServeError, is_shortage},
     providers::parts::sums_of,

@@ -32,7 +32,7 @@ use super::{
     serve::{backend::Backend, pack_cache::PackCache},
 };
 use crate::{
-    durable::{Durable, FileSystem, Os},
+    fs::{Durable, FileSystem, Os},
     key::Key,
     provider::StalePolicy,
     providers::{UpstreamUrls, key_store::KeyStore, origin::identity},

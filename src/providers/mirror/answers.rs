@@ -17,7 +17,7 @@ use std::{
 
 use quick_cache::{Weighter, unsync::Cache};
 
-use crate::{durable::Durable, key::Key, provider::Answer};
+use crate::{fs::Durable, key::Key, provider::Answer};
 
 /// About 30,000 names.
 const BYTES_MAX: u64 = 3 << 20;
@@ -125,7 +125,7 @@ mod tests {
     #[tokio::test]
     async fn a_flood_is_bounded_and_spares_a_name_in_use() {
         let folder = tempfile::tempdir().unwrap();
-        let open = || Arc::new(Answers::open(Durable::on(Arc::new(crate::durable::Os)), folder.path()));
+        let open = || Arc::new(Answers::open(Durable::on(Arc::new(crate::fs::Os)), folder.path()));
         let used = Key::new("used").unwrap();
         let published = Key::new("published").unwrap();
         let answer = Some(Answer { status: 404, reason: "x".repeat(400), origin: String::new() });

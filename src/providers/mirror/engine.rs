@@ -31,7 +31,7 @@ use super::{
     site::{Site, TOO_LONG, base_name},
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::{Key, KeyError},
     provider::{
         Block, Body, Feature, Setting, UpdateError, content,

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::accept;
 use crate::{
-    durable::blocking,
+    fs::blocking,
     key::Key,
     provider::{Body, UpdateError, full},
     providers::parts::ByteStream,

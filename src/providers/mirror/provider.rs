@@ -24,7 +24,7 @@ use super::{
     rules::Lifetime,
 };
 use crate::{
-    durable::{Durable, FileSystem, Os},
+    fs::{Durable, FileSystem, Os},
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RequestPlan, ServeError,

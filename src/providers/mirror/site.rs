@@ -23,7 +23,7 @@ use super::{
     rules::CacheRule,
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::{Key, KeyError},
     provider::{Answer, Body, Cluster, Report, Setting, empty, expiry::ANY_AGE, header_names::MAX_AGE},
     providers::origin::{client::OriginHttp, identity, tokens::TokenClient},

@@ -5,7 +5,7 @@
 
 use crc32fast::Hasher;
 
-use crate::durable::PIECE_BYTES;
+use crate::fs::PIECE_BYTES;
 
 /// Digits of a checksum in the manifest.
 const DIGITS: usize = 8;

@@ -24,7 +24,7 @@ use http_body_util::StreamBody;
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
-    durable::FileReader,
+    fs::FileReader,
     key::Key,
     provider::{Body, BoxError, UpdateContext, body},
 };

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::{Stream, future::BoxFuture, stream};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::{durable::PIECE_BYTES, key::NodeName, provider::UpdateError};
+use crate::{fs::PIECE_BYTES, key::NodeName, provider::UpdateError};
 
 /// A blob of at least this size is read from several holders.
 pub(crate) const BYTES_MIN: u64 = 16 * PART_BYTES;

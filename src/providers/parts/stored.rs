@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256};
 
 use super::checksums::{Sums, is_intact};
 use crate::{
-    durable::{FileReader, PIECE_BYTES},
+    fs::{FileReader, PIECE_BYTES},
     provider::{Body, BoxError, Damaged, ScrubThrottle, body, empty, full, is_shortage},
 };
 

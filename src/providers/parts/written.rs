@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{checksums::Sums, incoming::Entry};
 use crate::{
-    durable::Durable,
+    fs::Durable,
     provider::{Capacity, UpdateError},
     providers::key_store::capacity_of,
 };

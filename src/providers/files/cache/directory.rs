@@ -12,7 +12,7 @@
 use std::{collections::BTreeSet, io, path::PathBuf};
 
 use crate::{
-    durable::Listed,
+    fs::Listed,
     key::Key,
     providers::{
         files::manifest::Manifest,

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 
 use super::{directory::CONTENTS, record::CONTENT_BYTES_MAX};
 use crate::{
-    durable::FileReader,
+    fs::FileReader,
     key::Key,
     provider::UpdateError,
     providers::{

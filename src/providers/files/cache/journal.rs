@@ -25,7 +25,7 @@ use super::{
     record,
     segment::{self, Records},
 };
-use crate::{durable::ignore_missing, key::Key, providers::key_store::KeyStore, util::memory};
+use crate::{fs::ignore_missing, key::Key, providers::key_store::KeyStore, util::memory};
 
 /// A checkpoint starts in the background when a segment reaches this age or size.
 const CHECKPOINT_AGE: Duration = Duration::from_secs(5);

@@ -21,7 +21,7 @@ use super::{
     state::Cache,
 };
 use crate::{
-    durable::{Durable, FileReader},
+    fs::{Durable, FileReader},
     key::Key,
     provider::{DataVersion, ProviderError},
     providers::files::manifest::{Manifest, Object},

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    durable::{FileReader, Reads},
+    fs::{FileReader, Reads},
     key::Key,
     provider::DataVersion,
     providers::{

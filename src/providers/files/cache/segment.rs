@@ -9,7 +9,7 @@ use std::{
 use bytes::{Buf, BufMut, Bytes};
 
 use super::record;
-use crate::{durable::ignore_missing, providers::key_store::KeyStore};
+use crate::{fs::ignore_missing, providers::key_store::KeyStore};
 
 /// Records by the path of their file.
 pub(super) type Records = BTreeMap<PathBuf, Bytes>;

@@ -7,7 +7,7 @@ use futures::{TryStreamExt, future::try_join_all, stream};
 
 use super::*;
 use crate::{
-    durable::{
+    fs::{
         Durable,
         testing::{Fault, Faulty, SmallDisk},
     },

@@ -12,7 +12,7 @@ use super::{
     record,
     state::Cache,
 };
-use crate::{durable::PIECE_BYTES, providers::files::memory::cache_key};
+use crate::{fs::PIECE_BYTES, providers::files::memory::cache_key};
 use crate::{
     key::Key,
     provider::DataVersion,

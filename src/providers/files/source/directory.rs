@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio_util::io::ReaderStream;
 
 use crate::{
-    durable::blocking,
+    fs::blocking,
     key::Key,
     provider::UpdateError,
     providers::{

@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::error::{BrowseError, Result};
 use crate::{
-    durable::Durable,
+    fs::Durable,
     provider::{ServeError, heartbeat::Heartbeat},
     providers::{
         git::{

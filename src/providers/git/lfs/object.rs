@@ -16,7 +16,7 @@ use ring::digest::{Context, SHA256};
 
 use super::{batch::Batches, origin::Server, pointer::Pointer};
 use crate::{
-    durable::FileReader,
+    fs::FileReader,
     key::{Key, NodeName},
     provider::{
         AtLeast, Body, DataVersion, Description, PassThrough, ProviderError, ScrubThrottle, ServeError, UpdateContext,

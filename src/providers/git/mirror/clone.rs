@@ -15,7 +15,7 @@ use super::{
     transfer::Transfer,
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::{Key, NodeName},
     provider::{Scope, UpdateContext, UpdateError},
     providers::{

@@ -10,7 +10,7 @@ use super::{
     store::Mirrors,
 };
 use crate::{
-    durable::{Durable, OpenAs},
+    fs::{Durable, OpenAs},
     key::Key,
     provider::UpdateError,
     providers::programs::Priority,

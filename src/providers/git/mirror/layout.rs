@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io, path::Path, time::SystemTime};
 
 use super::packs::{PACKS, Pack, files, move_all, packs};
 use crate::{
-    durable::{Durable, ignore_missing},
+    fs::{Durable, ignore_missing},
     providers::git::{
         protocol::references::is_cloned,
         serve::bundle::{Bundle, if_exists},

@@ -7,7 +7,7 @@ use std::{
     time::SystemTime,
 };
 
-use crate::durable::Durable;
+use crate::fs::Durable;
 
 /// The folder of packs within a repository.
 pub(crate) const PACKS: &str = "objects/pack";

@@ -21,7 +21,7 @@ use super::{
     store::Mirrors,
 };
 use crate::{
-    durable::{Durable, OpenAs},
+    fs::{Durable, OpenAs},
     key::Key,
     provider::UpdateError,
     providers::{

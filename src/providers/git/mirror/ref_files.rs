@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::packs::files_below;
 use crate::{
-    durable::Durable,
+    fs::Durable,
     providers::git::protocol::references::{Edits, Head, PACKED_HEADER, References, Tip},
 };
 

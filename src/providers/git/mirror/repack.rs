@@ -10,7 +10,7 @@ use super::{
     store::Mirrors,
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::Key,
     provider::{Capacity, UpdateError},
     providers::{

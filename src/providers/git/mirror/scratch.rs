@@ -14,7 +14,7 @@ use super::{
     store::path_text,
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     providers::{
         git::{
             process::tools::Run,

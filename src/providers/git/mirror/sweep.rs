@@ -6,7 +6,7 @@ use super::{
     layout::{GRAPHS, MULTI_PACK_INDEX},
     packs::{PACKS, files, files_below},
 };
-use crate::durable::{Durable, ignore_missing};
+use crate::fs::{Durable, ignore_missing};
 
 /// Spares the files of indexing, if that is running.
 pub(super) fn sweep(durable: &Durable, key_dir: &Path, is_indexing: bool) -> io::Result<()> {

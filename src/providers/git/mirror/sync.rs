@@ -13,7 +13,7 @@ use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::{activity::Activity, findings::Listing, ref_files, store::Mirrors, transfer::Transfer};
 use crate::{
-    durable::Durable,
+    fs::Durable,
     key::Key,
     provider::{DataVersion, Scope, UpdateContext, UpdateError, Validation, tier::OriginCall},
     providers::{

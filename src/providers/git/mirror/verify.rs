@@ -17,7 +17,7 @@ use super::{
     store::Mirrors,
 };
 use crate::{
-    durable::{Durable, FileReader},
+    fs::{Durable, FileReader},
     key::Key,
     provider::{ScrubThrottle, ServeError, is_shortage},
     providers::key_store::KEY_FILE,

@@ -36,7 +36,7 @@ use super::{
     usage,
 };
 use crate::{
-    durable::Durable,
+    fs::Durable,
     provider::{UpdateError, header_names::SEC_PURPOSE, heartbeat::Heartbeat, is_shortage, tier::OriginCall},
     providers::{
         credentials::helper,

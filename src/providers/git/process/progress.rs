@@ -10,7 +10,7 @@ use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
 use super::tools::{Tools, Usage};
 use crate::{
-    durable::Durable,
+    fs::Durable,
     provider::{Capacity, UpdateContext, UpdateError},
     providers::{
         key_store::{KeyStore, tree_bytes},
@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        durable::testing::SmallDisk,
+        fs::testing::SmallDisk,
         providers::{GitConfig, git::process::system::System, testing::alone},
     };
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{ps, tools::Usage};
-use crate::{durable::blocking, provider::heartbeat::Heartbeat};
+use crate::{fs::blocking, provider::heartbeat::Heartbeat};
 
 /// Reports progress now, and whenever a process group has used more CPU time. One that waits for a hung disk uses none.
 pub(super) fn report(group: u32, heartbeat: &Heartbeat) -> AbortOnDropHandle<()> {

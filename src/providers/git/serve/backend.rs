@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    durable::Durable,
+    fs::Durable,
     provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty, header_names::SEC_PURPOSE},
     providers::{
         git::{

@@ -25,7 +25,7 @@ use http_body_util::StreamBody;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    durable::{Durable, FileReader},
+    fs::{Durable, FileReader},
     provider::{Body, BoxError, ServeError, body, full},
     providers::{
         git::protocol::{

@@ -37,7 +37,7 @@ use tracing::Instrument;
 
 use super::backend::{Backend, PREBUFFER_BYTES_MAX};
 use crate::{
-    durable::Durable,
+    fs::Durable,
     provider::{Body, CLIENT, Metric, SECOND_OPINION, Scope, ServeError, Unchecked, full, heartbeat::Heartbeat},
     providers::{git::protocol::references::Edits, programs::Priority},
     util::{body::buffer_prefix, memory, trace},

@@ -22,7 +22,7 @@ use http_body_util::StreamBody;
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    durable::{Durable, FileReader, FileStream},
+    fs::{Durable, FileReader, FileStream},
     provider::{Body, BoxError, ServeError, body},
 };
 

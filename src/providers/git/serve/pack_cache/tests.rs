@@ -11,7 +11,7 @@ use http_body_util::channel::Channel;
 
 use super::*;
 use crate::{
-    durable::testing::{Fault, Faulty},
+    fs::testing::{Fault, Faulty},
     provider::{self, BoxError, full},
     providers::git::resource::Caller,
 };

@@ -119,7 +119,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::durable::testing::{Fault, Faulty};
+    use crate::fs::testing::{Fault, Faulty};
 
     async fn written(durable: &Durable, dir: &Path, parts: usize) -> io::Result<()> {
         let mut stream = durable.stream(dir.join("part"));

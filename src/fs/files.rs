@@ -342,7 +342,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::durable::testing::{Fault, Faulty, SmallDisk};
+    use crate::fs::testing::{Fault, Faulty, SmallDisk};
 
     /// Returns a temporary folder and a file system with an injectable fault.
     fn failing(fault: Fault) -> (tempfile::TempDir, Arc<Faulty>, Durable) {
