@@ -158,7 +158,6 @@ mod route_error;
 mod runtime;
 pub mod syntax;
 pub mod testing;
-mod transport;
 mod util;
 mod wiring;
 pub mod world;
@@ -171,6 +170,7 @@ pub use self::core::{
 pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext};
 pub use app::durable_actors::{self, Durable, DurableError};
 pub use app::key_actors::{Activation, KeyActor, KeyActorHandle};
+pub use client::transport::{KeyTransport, PathError, PathTransport};
 pub use client::{Client, MessageError, Nodes, Replied, WatchEvent};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{EnvError, LazyClient, Node, NodeBuilder};
@@ -178,7 +178,6 @@ pub use operations::events::EventItem;
 #[doc(no_inline)]
 pub use ractor;
 pub use route_error::{Attempt, AttemptError, RouteError};
-pub use transport::{KeyTransport, PathError, PathTransport};
 pub use util::trace::TRACES;
 pub use wiring::{AdvertiseError, StartError, StopReason};
 

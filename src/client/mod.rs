@@ -12,6 +12,7 @@ mod messages;
 mod ownership;
 mod reports;
 mod status;
+pub(crate) mod transport;
 mod watching;
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
@@ -30,6 +31,7 @@ pub use self::{
     watching::WatchEvent,
 };
 use crate::{
+    client::transport::{KeyOf, KeyTransport, PathTransport},
     config::{Changeable, ConfigError, NodeConfig, REPLICAS_MAX},
     core::{
         catalog::{self, Intent, IntentAck, IntentError, KeyPattern, Pin},
@@ -56,7 +58,6 @@ use crate::{
     provider::{Admission, AtLeast, UpdateError},
     route_error::RouteError,
     runtime::{Names, Shared, ports::registry::Which},
-    transport::{KeyOf, KeyTransport, PathTransport},
 };
 
 /// The concurrency and total time limit of size queries. Each one may run git on a holder.

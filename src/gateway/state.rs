@@ -24,7 +24,11 @@ use super::{
     request_feed::RequestFeed,
     server::slow_readers::SlowReaders,
 };
-use crate::{api, client::Client, transport::PathTransport, util::fair_semaphore::FairSemaphore};
+use crate::{
+    api,
+    client::{Client, transport::PathTransport},
+    util::fair_semaphore::FairSemaphore,
+};
 
 /// A request extension that is cancelled when the listener shuts down, to end event streams.
 #[derive(Debug, Clone, Default)]

@@ -20,7 +20,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 34] = [
+const LIBRARY: [&str; 33] = [
     "syntax",
     "app/encoding",
     "key",
@@ -38,7 +38,6 @@ const LIBRARY: [&str; 34] = [
     "runtime",
     "request",
     "operations",
-    "transport",
     "client",
     "admin",
     "app/services",
@@ -180,7 +179,7 @@ fn no_file_of_the_program_is_in_an_import_circle() {
 #[test]
 fn rooms_of_the_library_import_only_rooms_above_them() {
     let imports = Crate::read(&sources("src"), "lib.rs").imports();
-    assert!(imports.len() > 200 && imports["client/mod.rs"].contains("transport.rs"), "{imports:?}");
+    assert!(imports.len() > 200 && imports["client/mod.rs"].contains("client/transport.rs"), "{imports:?}");
     assert_eq!(upward(&imports, &LIBRARY), Vec::<String>::new());
 }
 

@@ -15,9 +15,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::idle_connections::{Activity, IdleConnections};
 use crate::{
+    client::transport::unrouted,
     gateway::{auth::access::Peer, service::Service, state::Closing},
     provider::BoxError,
-    transport::unrouted,
 };
 
 /// A gateway for your own HTTP server; see [`Gateway::into_service`](crate::gateway::Gateway::into_service).

@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// A mirror of one origin; see the [module](super). Send requests through the gateway or the
-/// [`PathTransport`](crate::transport::PathTransport) of a member: that node applies expiry and renders links.
+/// [`PathTransport`](crate::client::transport::PathTransport) of a member: that node applies expiry and renders links.
 ///
 /// ```
 /// use datad_gossip::{
