@@ -1,4 +1,4 @@
-//! Whole runs: repeatable seeds, and what a scenario demands. `tests/simulate` has many more.
+//! Whole runs: repeatable seeds, and what a scenario demands. `tests/tools/simulate` has many more.
 
 use std::{sync::Arc, time::Duration};
 

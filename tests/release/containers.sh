@@ -1,4 +1,4 @@
-# Runs containers from the image of a release, for tests/artifacts and tests/kubernetes.
+# Runs containers from the image of a release, for tests/release/artifacts and tests/release/kubernetes.
 
 # Runs the script again in namespaces of its own. It has only a loopback interface there, and its processes and mounts end with it.
 isolate() { # isolate RELEASE_FOLDER

@@ -146,28 +146,28 @@ installs() {
   export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=1
   # As in .cargo/config.toml, which does not apply outside the checkout.
   export EXTRA_CFLAGS=-g0 MALLOC_CONF=thp:always
-  tests/install crate --debug
-  tests/install git --debug
+  tests/release/install crate --debug
+  tests/release/install git --debug
 }
 
 # The package, upgraded on three machines while clients go on reading. Needs root.
 rolling() {
   build_program
   install_clients
-  tests/rolling "$program"
+  tests/release/rolling "$program"
 }
 
 # The archive, the package and the image, with three nodes from the image. Needs root.
 artifacts() {
   build_artifacts
-  tests/artifacts "$artifacts"
+  tests/release/artifacts "$artifacts"
 }
 
 # The Helm chart and the manifest, with a real API server. Needs root.
 kubernetes() {
   build_artifacts
   install_kubernetes
-  tests/kubernetes "$artifacts"
+  tests/release/kubernetes "$artifacts"
 }
 
 # Seeds of every kind.
@@ -282,7 +282,7 @@ fuzz() {
 # Git dependencies of package managers.
 clients() {
   install_clients
-  ignored_tests 'test(/^mirrors::clients::/)'
+  ignored_tests 'test(/^git_mirrors::clients::/)'
 }
 
 # Every kind of mirror with its real clients, 20 cold installs at once, and through two tiers. Needs root.
@@ -297,7 +297,7 @@ mirrors() {
 # The recipes for RPM, Nix, RubyGems and others in docs/other-clients.md. Needs root.
 ecosystems() {
   build_program
-  tests/ecosystems "$program"
+  tests/release/ecosystems/check "$program"
 }
 
 # The bytes between zones with 10,000 keys, and zones that are added node by node.
@@ -309,7 +309,7 @@ zones() {
 # Installs from archive URLs, and a 500 MB file.
 archives() {
   install_clients
-  ignored_tests 'test(/^mirrors::browse::/)'
+  ignored_tests 'test(/^git_mirrors::browse::/)'
 }
 
 untimed_field_parts=(control overrides fallbacks offline guides drills memory soak)

@@ -1,4 +1,4 @@
-# Checks one ecosystem in $HOME, an empty folder: run.sh PROGRAM TOOLS NAME. tests/ecosystems starts it.
+# Checks one ecosystem in $HOME, an empty folder: run.sh PROGRAM TOOLS NAME. tests/release/ecosystems/check starts it.
 #
 # NAME.sh defines these functions:
 #   publish VERSION   adds a version to the origin's folder, $root

@@ -1,9 +1,9 @@
-# The build of the tests, for tests/quick, tests/run, tests/simulate and tests/long. Source this file in the root of the checkout.
+# The build of the tests, for tests/quick, tests/run, tests/tools/simulate and tests/long. Source this file in the root of the checkout.
 
 # With other packages or features, cargo would build half of the dependencies again.
 all=(--workspace --all-features)
-test_compiler=$PWD/tests/rustc
-# tests/rustc optimizes only a build that is not incremental.
+test_compiler=$PWD/tests/tools/rustc
+# tests/tools/rustc optimizes only a build that is not incremental.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 with_test_build() { # with_test_build CARGO_ARGUMENT...

@@ -8,7 +8,7 @@ async fn use_new_releases(clients: &[&str]) {
     for (number, (client, node)) in runs.enumerate() {
         let dir = tempfile::tempdir().unwrap();
         let mut script =
-            tokio::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/mirrors/clients.sh"));
+            tokio::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/git_mirrors/clients.sh"));
         script.arg(client).arg(format!("http://127.0.0.1:{}", node.http)).arg(lab.upstream.bare(REPO));
         let output = script.arg(number.to_string()).current_dir(&dir).output().await.unwrap();
         assert!(output.status.success(), "{client} at {}: {}", node.name, String::from_utf8_lossy(&output.stderr));
