@@ -185,6 +185,12 @@ impl Provider for Watched {
             // Its provider vouches for it in place of the upstream.
             self.oracle.vouched(self.machine, key);
         }
+        if key.as_str().ends_with("/%62lock/1.refill/0-1") {
+            // The node that has refilled a file forgets its mark, as a client would.
+            let truth = &mut *self.oracle.truth();
+            let now = truth.clock.now();
+            truth.forgotten.insert(key.clone(), now);
+        }
         let knows_outage = self.knows_outage(key);
         self.trap.pass(Moment::Removing).await;
         let removal = self.oracle.removing(self.machine, key, knows_outage);
