@@ -131,7 +131,9 @@ async fn an_origin_that_is_down_is_502_with_the_reason_until_it_is_back() {
 async fn a_fetch_that_outlasts_the_request_is_504_and_goes_on_to_its_end() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"one")]).await;
-    let cluster = cluster(&upstream, &QUICK.replace("\"25s\"", "\"1s\"")).await;
+    // Without a validation timeout, the listing of the final clone would outlast its request too.
+    let settings = QUICK.replace("\"25s\"", "\"1s\"") + "validation_timeout = '3s'\n";
+    let cluster = cluster(&upstream, &settings).await;
     upstream.set_delay(Duration::from_secs(2));
     for answer in join_all(cluster.nodes.iter().map(|node| get(node.http, "/some/repo/info/bundle"))).await {
         let answer = answer.unwrap();
