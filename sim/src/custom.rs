@@ -1,5 +1,5 @@
-//! For programs that embed nodes: your own provider, workload and properties under the faults of a
-//! seed, from an ordinary test.
+//! Simulation tests for programs that embed nodes. Runs your own provider, workload and properties
+//! under seeded faults, from an ordinary test.
 
 use std::{collections::BTreeSet, future::Future, ops::Range, sync::Arc, time::Duration};
 
@@ -21,11 +21,11 @@ use crate::{
 /// Checks the simulation of every seed in this range, and that each condition of
 /// [`Simulation::sometimes`] is reached in at least one of them.
 ///
-/// With the variable `DATAD_SIM_SEED`, only that seed runs.
+/// If the environment variable `DATAD_SIM_SEED` is set, only that seed runs.
 ///
 /// # Panics
-/// A property does not hold, with everything that is needed to see it again, or a condition is never
-/// reached.
+/// Panics if a property is violated or a condition is never reached. For a violation, the message
+/// explains how to reproduce it.
 pub fn sweep(seeds: Range<u64>, simulation: impl Fn(u64) -> Simulation) {
     if let Some(seed) = explain::chosen_seed() {
         simulation(seed).check();
@@ -39,13 +39,13 @@ pub fn sweep(seeds: Range<u64>, simulation: impl Fn(u64) -> Simulation) {
         reached.extend(simulation.check().reached);
     }
     let missed: Vec<&String> = named.difference(&reached).collect();
-    assert!(missed.is_empty(), "no seed of {seeds:?} reaches this: {missed:?}");
+    assert!(missed.is_empty(), "no seed in {seeds:?} reached these conditions: {missed:?}");
 }
 
-/// A run with a provider of your own.
+/// A simulation with a custom provider.
 ///
-/// A provider lives for one start of one node. It answers `has` without waiting for input or output,
-/// uses no thread and no clock but tokio's, and keeps what has to survive its process on
+/// Each start of a node creates a new provider. It must answer `has` without waiting for I/O,
+/// spawn no threads, and use only tokio's clock. It must store persistent data on
 /// [`Place::disk`] or in [`Place::files`].
 pub struct Simulation {
     seed: u64,
@@ -55,7 +55,7 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// A run of five machines for a minute with the faults of this seed. `make` is called at every
+    /// Creates a one-minute run of five machines with this seed's faults. `make` is called at every
     /// start of a node.
     #[must_use]
     pub fn new(seed: u64, make: impl Fn(Place) -> Arc<dyn Provider> + Send + Sync + 'static) -> Self {
@@ -66,28 +66,28 @@ impl Simulation {
         Self { seed, script, data, own: Own::default() }
     }
 
-    /// Another size of cluster or another length; the script is drawn anew.
+    /// Sets the cluster size and the duration, and regenerates the script.
     #[must_use]
     pub fn shape(mut self, nodes: usize, lasts: Duration) -> Self {
         self.script = draw(self.seed, &Shape { nodes, lasts, ..Shape::default() });
         self
     }
 
-    /// Your own script instead of a drawn one.
+    /// Replaces the generated script with your own.
     #[must_use]
     pub fn script(mut self, script: Script) -> Self {
         self.script = script;
         self
     }
 
-    /// Keys that can be fetched, which the requests use.
+    /// Sets the keys that clients request. The provider must be able to fetch them.
     #[must_use]
     pub fn keys(mut self, keys: impl IntoIterator<Item = Key>) -> Self {
         self.data.keys = keys.into_iter().collect();
         self
     }
 
-    /// The provider keeps its keys in memory only. Without this, a key that it lacks after a restart is a
+    /// Declares that the provider keeps its keys in memory only. Otherwise, losing a key in a restart is a
     /// violation.
     #[must_use]
     pub fn volatile(mut self) -> Self {
@@ -95,18 +95,18 @@ impl Simulation {
         self
     }
 
-    /// Decides whether an answer with these bytes is right for the key. Without it, every answer
-    /// is.
+    /// Sets the check that a response body is correct for its key. By default, every body
+    /// is accepted.
     #[must_use]
     pub fn judge(mut self, judge: impl Fn(&Key, &Bytes) -> bool + Send + Sync + 'static) -> Self {
         self.data.judge = Arc::new(judge);
         self
     }
 
-    /// What your program does beside each node, from its start until the node ends or the faults are
-    /// over. The closure gets the number of the machine, from 0, and the node's handle. A panic is a
-    /// violation. It may read and update keys; pins and forgets belong into the script, so that the run
-    /// knows them.
+    /// Sets a workload that runs alongside each node, from its start until the node stops or the faults
+    /// end. The closure gets the zero-based machine index and the node's handle. A panic is a
+    /// violation. The workload may read and update keys. Put pins and forgets in the script, so that the
+    /// checks can account for them.
     #[must_use]
     pub fn workload<F>(mut self, workload: impl Fn(usize, Client) -> F + Send + Sync + 'static) -> Self
     where
@@ -116,7 +116,7 @@ impl Simulation {
         self
     }
 
-    /// What your program adds to the node of each machine with a provider before it starts, such as its
+    /// Customizes each node that has a provider before it starts, for example to add
     /// [handlers](datad_gossip::provider::Handlers) and [actors](datad_gossip::KeyActor).
     #[must_use]
     pub fn nodes(mut self, equip: impl Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync + 'static) -> Self {
@@ -124,15 +124,15 @@ impl Simulation {
         self
     }
 
-    /// A property that holds all the time, checked ten times a second.
+    /// Adds an invariant, which is checked ten times per simulated second.
     #[must_use]
     pub fn always(mut self, name: &str, holds: impl Fn(&Snapshot) -> bool + Send + Sync + 'static) -> Self {
         self.own.always.push((name.to_owned(), Arc::new(holds)));
         self
     }
 
-    /// A situation that runs have to reach, so that they test anything: [`sweep`] fails if none of them
-    /// does, and [`Outcome::reached`] names those that were.
+    /// Adds a condition that at least one run must reach, or else [`sweep`] fails.
+    /// [`Outcome::reached`] lists the conditions that a run reached.
     #[must_use]
     pub fn sometimes(mut self, name: &str, reached: impl Fn(&Snapshot) -> bool + Send + Sync + 'static) -> Self {
         self.own.sometimes.push((name.to_owned(), Arc::new(reached)));
@@ -145,8 +145,8 @@ impl Simulation {
         run(&self.options())
     }
 
-    /// Runs the simulation, and panics if a property does not hold. The message names the violation, the
-    /// run as a web page, its script, and how to repeat it. With the variable `DATAD_SIM_SHRINK`, the
+    /// Runs the simulation, and panics if a property is violated. The message gives the violation, the
+    /// timeline page, the script, and the command to reproduce it. If `DATAD_SIM_SHRINK` is set, the
     /// script is the smallest one found that still fails, which takes hundreds of runs.
     ///
     /// # Panics

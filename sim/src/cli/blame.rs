@@ -30,7 +30,7 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
         return Ok(0);
     };
     let bar = ProgressBar::new_spinner();
-    bar.set_style(ProgressStyle::with_template("{spinner} {pos} moments, {elapsed}").expect("a valid template"));
+    bar.set_style(ProgressStyle::with_template("{spinner} {pos} branch points, {elapsed}").expect("a valid template"));
     let blame = Blame {
         options: &options,
         violation,
@@ -43,8 +43,8 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
     let cause = blame.cause(inevitable.as_ref());
     bar.finish_and_clear();
     let why = match violation.onset {
-        Onset::Now => "a node did then what it must not",
-        Onset::Since(_) => "nodes have failed the property since then",
+        Onset::Now => "a node violated the property at that time",
+        Onset::Since(_) => "the property has been violated since then",
         Onset::Unknown => "by then, the failure was inevitable",
     };
     println!("The cause is most likely at {:.3} s: {why}.", cause.as_secs_f64());
@@ -61,17 +61,17 @@ pub(crate) fn tell(what: &What, seed: u64, tries: u32, brief: bool) -> anyhow::R
 }
 
 fn plot(Inevitable { shares, between: (before, after) }: &Inevitable) {
-    println!("How many runs fail like this if chance decides anew from a moment on, and nothing more is planned:");
+    println!("Runs that fail the same way when reseeded at each time, with no further scripted events:");
     for Share { at, failed, of } in shares {
         let bar = "#".repeat((20 * failed / of) as usize);
         println!("  {:>8.3} s  {bar:<20}  {failed} of {of}", at.as_secs_f64());
     }
     if before.is_zero() {
-        println!("It was inevitable from the beginning: what every run does leads to it.");
+        println!("The failure was inevitable from the start of the run.");
     } else {
         let before = before.as_secs_f64();
         let after = after.as_secs_f64();
-        println!("It could be avoided at {before:.3} s, and not at {after:.3} s any more.");
+        println!("The failure was still avoidable at {before:.3} s, and inevitable by {after:.3} s.");
     }
 }
 
@@ -104,12 +104,12 @@ fn show(whole: &Outcome, detail: &str, before: Duration, after: Duration) {
             _ => story.push(event),
         }
     }
-    list("What happened within half a second", story.iter().map(ToString::to_string));
+    list("Events within half a second of the cause", story.iter().map(ToString::to_string));
     let between = whole.decisions.iter().filter(|decision| decision.at > before && decision.at <= after);
     let is_about = |key: &String| claims.is_empty() || names(detail, key);
     let decided = between.filter(|decision| decision.key.as_ref().is_none_or(is_about));
-    list("What nodes decided and sent meanwhile", decided.map(ToString::to_string));
-    list("Datagrams meanwhile", sent.iter().map(|((from, to), count)| format!("{from} to {to}: {count}")));
+    list("Node decisions and messages in that interval", decided.map(ToString::to_string));
+    list("Datagrams in that interval", sent.iter().map(|((from, to), count)| format!("{from} to {to}: {count}")));
 }
 
 /// What nodes decided about a key around two moments. A wrong decision may lie on either side: it may do harm only with a later
@@ -118,9 +118,9 @@ fn show_key(whole: &Outcome, key: &str, before: Duration, after: Duration) {
     let story = || whole.decisions.iter().filter(|decision| decision.key.as_deref() == Some(key));
     let earlier: Vec<_> = story().filter(|decision| decision.at <= before).collect();
     let latest = &earlier[earlier.len().saturating_sub(LINES_MAX / 2)..];
-    list(&format!("The last decisions about {key} before"), latest.iter().map(ToString::to_string));
+    list(&format!("Most recent earlier decisions about {key}"), latest.iter().map(ToString::to_string));
     let later = story().filter(|decision| decision.at > after);
-    list(&format!("Decisions about {key} afterwards"), later.map(ToString::to_string));
+    list(&format!("Later decisions about {key}"), later.map(ToString::to_string));
 }
 
 fn list(title: &str, lines: impl Iterator<Item = String>) {

@@ -12,7 +12,7 @@ pub(crate) fn list() -> u8 {
     for (number, property) in invariants::PROPERTIES {
         println!("  {number:>2} {property}");
     }
-    println!("\nWhat has to happen sometimes:");
+    println!("\nProbes (situations that a sweep must reach):");
     for (name, meaning) in probes::ALL {
         println!("  {name:<22} {meaning}");
     }

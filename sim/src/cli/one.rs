@@ -67,7 +67,7 @@ pub(crate) fn run(what: &super::What, seed: u64, outputs: &Outputs, twice: bool,
             println!("{}", outcome.line());
             return Ok(NONDETERMINISM);
         }
-        println!("twice the same {} events", outcome.events.len());
+        println!("both runs produced the same {} events", outcome.events.len());
     }
     tell(what, &options.script, &outcome);
     if let (Some(recording), Some(costs)) = (what.recording()?, outcome.costs) {
@@ -98,8 +98,9 @@ fn tell(what: &super::What, script: &datad_sim::Script, outcome: &Outcome) {
     let Outcome { requests, updates, datagrams, .. } = outcome;
     println!("{}", drawn(script));
     println!(
-        "requests: {} made, {} good, {} failed, {} waited over a second; upstream asked {} times, {} copies, {} dropped; \
-         datagrams: {} sent, {} lost, {} corrupted, {} overtaken, {} twice",
+        "requests: {} made, {} good, {} failed, {} waited over a second; {} origin fetches, {} \
+         copies, {} dropped; datagrams: {} sent, {} lost, {} corrupted, {} reordered, {} \
+         duplicated",
         requests.asked,
         requests.good,
         requests.failed,

@@ -42,8 +42,8 @@ pub(crate) fn text(report: &Report) -> String {
             ),
         ),
         (
-            "answered within",
-            format!("{} (half), {} (99 %)", milliseconds(report.median_ms), milliseconds(report.p99_ms)),
+            "response time",
+            format!("{} (median), {} (p99)", milliseconds(report.median_ms), milliseconds(report.p99_ms)),
         ),
     ];
     let mut lines: Vec<String> = rows.map(|(name, value)| format!("{name}\t{value}")).into();
@@ -54,13 +54,13 @@ pub(crate) fn text(report: &Report) -> String {
     };
     let mut add = |name: &str, values: &[u64], unit: fn(u64) -> String| {
         let most = unit(values.iter().max().copied().unwrap_or_default());
-        lines.push(format!("{name}\t|{}| at most {most}", curve(values)));
+        lines.push(format!("{name}\t|{}| peak {most}", curve(values)));
     };
     add("keys that lack replicas", &moments(|moment| moment.keys_short as u64), |most| most.to_string());
     add("keys without any replica", &moments(|moment| moment.keys_without_any as u64), |most| most.to_string());
-    add("copied a second", &seconds(|moment| moment.copied_bytes), bytes);
-    add("fetched a second", &seconds(|moment| moment.fetched_bytes), bytes);
-    add("requests that failed", &seconds(|moment| moment.failed), |most| most.to_string());
+    add("copied per second", &seconds(|moment| moment.copied_bytes), bytes);
+    add("fetched per second", &seconds(|moment| moment.fetched_bytes), bytes);
+    add("failed requests", &seconds(|moment| moment.failed), |most| most.to_string());
     let mut aligned = TabWriter::new(Vec::new()).padding(2);
     aligned
         .write_all(lines.join("\n").as_bytes())

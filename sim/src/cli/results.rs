@@ -102,7 +102,7 @@ pub(crate) fn write_junit(path: &Path, ran: &[Ran]) -> anyhow::Result<()> {
         let mut verdict = TestCaseStatus::success();
         if *status != 0 {
             verdict = TestCaseStatus::non_success(NonSuccessKind::Failure);
-            verdict.set_message(violation.as_deref().unwrap_or("the seed does not repeat itself"));
+            verdict.set_message(violation.as_deref().unwrap_or("nondeterminism: two runs of this seed differ"));
             verdict.set_description(replay.as_str());
         }
         let mut case = TestCase::new(format!("seed {seed}"), verdict);

@@ -45,10 +45,10 @@ fn show(news: impl Iterator<Item = Progress>) {
             }
             Progress::At(step, now) => bar.set_message(format!("{now:.2?}: {step}")),
             Progress::Spread(step, Spread { half, all }) => {
-                bar.suspend(|| println!("{step}: after {half:?} at half of the nodes, after {all:?} at all"));
+                bar.suspend(|| println!("{step}: {half:?} to reach half of the nodes, {all:?} to reach all"));
             }
             Progress::Idle(Traffic { bytes, datagrams }) => {
-                bar.suspend(|| println!("an idle node sends {} KB in {datagrams} datagrams a second", bytes / 1_000));
+                bar.suspend(|| println!("an idle node sends {} KB in {datagrams} datagrams per second", bytes / 1_000));
             }
         }
     }

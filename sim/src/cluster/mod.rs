@@ -430,7 +430,7 @@ impl Cluster {
                 let done = done.lock().expect("nothing panics while it holds this lock").is_some();
                 let stuck = running.process.is_well() && now > *since + GOODBYE_MAX + (machine.unwell - *since);
                 if stuck && !done {
-                    let detail = format!("{} does not finish leaving", machine.name);
+                    let detail = format!("{} did not finish shutting down in time", machine.name);
                     return Err(Violation::liveness(15, detail));
                 }
                 if done {
@@ -493,7 +493,7 @@ impl Cluster {
         let machine = &self.machines[number];
         let Some(running) = &machine.process else { return Ok(()) };
         match running.with_node(|node| node.failed().now_or_never()).flatten() {
-            Some(reason) => Err(Violation::safety(11, format!("{} ended: {reason}", machine.name))),
+            Some(reason) => Err(Violation::safety(11, format!("{} stopped unexpectedly: {reason}", machine.name))),
             None => Ok(()),
         }
     }

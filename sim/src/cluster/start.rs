@@ -191,7 +191,7 @@ impl Cluster {
             Some(Err(StartError::Disk(error))) => error.to_string(),
             Some(Err(StartError::Etcd(error))) => error.to_string(),
             Some(Err(error)) => {
-                return Err(Violation::safety(11, format!("{} does not start: {error}", machine.name)));
+                return Err(Violation::safety(11, format!("{} failed to start: {error}", machine.name)));
             }
         };
         self.trace.note(format!("{} could not start: {failed}", machine.name));

@@ -473,7 +473,7 @@ impl Shelf {
         if DataVersion::is_same_data(version, DataVersion::of_unknown_age(&value)) {
             return Ok(value);
         }
-        Err(ServeError::Failed("a value differs from its checksum".into()))
+        Err(ServeError::Failed("checksum mismatch in a stored value".into()))
     }
 }
 
@@ -498,7 +498,7 @@ async fn copy(key: &Key, context: &UpdateContext) -> Result<Bytes, UpdateError> 
             Err(error) => reasons.push(format!("{peer}: {error}")),
         }
     }
-    Err(UpdateError::Unavailable(format!("no peer could be copied from: {}", reasons.join("; "))))
+    Err(UpdateError::Unavailable(format!("copying failed from every peer: {}", reasons.join("; "))))
 }
 
 impl Builtin {

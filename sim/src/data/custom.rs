@@ -1,4 +1,4 @@
-//! Data of users: their own providers, under the same faults.
+//! Runs custom providers under the simulator's faults.
 
 use std::{
     io,
@@ -16,14 +16,14 @@ use crate::{
     model::Left,
 };
 
-/// Where a provider starts.
+/// The machine and storage that a provider starts with.
 #[derive(Debug, Clone)]
 pub struct Place {
-    /// The number of its machine, from 0.
+    /// The zero-based machine index.
     pub machine: usize,
     /// What the last crash of the machine left on its disk.
     pub left: Left,
-    /// Records on this disk, with those that earlier providers of this machine wrote.
+    /// The records on this disk, including those written before a restart.
     pub disk: Records,
     /// The files on this disk. The folder `/node` belongs to the node, and `/provider` to `disk`.
     pub files: Arc<dyn FileSystem>,
@@ -34,16 +34,16 @@ pub type Make = Arc<dyn Fn(Place) -> Arc<dyn Provider> + Send + Sync>;
 /// Whether the key ever had this value.
 pub type Judge = Arc<dyn Fn(&Key, &Bytes) -> bool + Send + Sync>;
 
-/// The providers of a user, and what is known about their data.
+/// A custom provider's factory and a description of its data.
 #[derive(Clone)]
 pub struct Own {
     /// Keys that can be fetched.
     pub keys: Vec<Key>,
     /// Makes the providers.
     pub make: Make,
-    /// Judges answers.
+    /// Checks that a response body is correct.
     pub judge: Judge,
-    /// Whether the keys of a provider end with its process.
+    /// Whether a provider loses its keys when its process exits.
     pub volatile: bool,
 }
 

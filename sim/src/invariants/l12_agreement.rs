@@ -21,26 +21,31 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
         let name = &node.name;
         let view = &node.view;
         if view.ring().nodes() != *nodes {
-            return behind(format!("the ring of {name} is {:?}, the core is {nodes:?}", view.ring().nodes()));
+            return behind(format!(
+                "{name} has the ring {:?}, but the healthy nodes are {nodes:?}",
+                view.ring().nodes()
+            ));
         }
         let is_listed = |member: &&Member| !(core.has_etcd && member.observer && member.name != *name);
         let alive: BTreeSet<&NodeName> = view.alive().filter(is_listed).map(|member| &member.name).collect();
         let expected: BTreeSet<&NodeName> = nodes.iter().chain([name]).collect();
         if alive != expected {
-            return behind(format!("{name} sees {alive:?} alive, the core is {nodes:?}"));
+            return behind(format!("{name} considers {alive:?} alive, but the healthy nodes are {nodes:?}"));
         }
         let others = view.alive().filter(|member| !member.observer);
         let members: Vec<_> = others.map(|member| (member.name.clone(), member.incarnation)).collect();
         let holders: Vec<_> = node.located.iter().map(|located| as_agreed(core, &located.holders)).collect();
         let (members_of_first, holders_of_first) = first.get_or_insert_with(|| (members.clone(), holders.clone()));
         if *members_of_first != members {
-            return behind(format!("{name} sees {members:?}, another {members_of_first:?}"));
+            return behind(format!(
+                "{name} lists the members {members:?}, but another node lists {members_of_first:?}"
+            ));
         }
         if let Some(at) = (0..keys.len()).find(|&at| holders_of_first[at] != holders[at]) {
             let key = &keys[at];
             let here = &holders[at];
             let there = &holders_of_first[at];
-            return behind(format!("{name} sees {here:?} of {key}, another {there:?}"));
+            return behind(format!("{name} lists the holders {here:?} for {key}, but another node lists {there:?}"));
         }
     }
     Ok(())

@@ -25,7 +25,9 @@ pub fn check(
             if let Some(born) = born(name, &forget.key).filter(|born| *born < forget.began) {
                 let key = &forget.key;
                 let began = forget.began;
-                let detail = format!("{name} has a copy of {key} from {born:?}, and it was forgotten at {began:?}");
+                let detail = format!(
+                    "{name} still has a copy of {key} from {born:?}, although the key was forgotten at {began:?}"
+                );
                 return Err(Violation::liveness(12, detail).since(began));
             }
         }

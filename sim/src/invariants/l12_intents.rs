@@ -17,7 +17,7 @@ pub fn check(core: &CoreSeen, intents: &[Intended]) -> Result<(), Violation> {
         let pins: BTreeMap<Key, usize> = pins.iter().map(|pin| (pin.key.clone(), pin.replicas)).collect();
         let of_first = first.get_or_insert_with(|| pins.clone());
         if *of_first != pins {
-            return differ(format!("{name} has the pins {pins:?}, another {of_first:?}"));
+            return differ(format!("{name} has the pins {pins:?}, but another node has {of_first:?}"));
         }
     }
     let pins = first.unwrap_or_default();
@@ -26,7 +26,7 @@ pub fn check(core: &CoreSeen, intents: &[Intended]) -> Result<(), Violation> {
             if located.pinned != pins.keys().any(|pinned| covers(pinned, key)) {
                 let name = &node.name;
                 let pinned = located.pinned;
-                return differ(format!("{name} says that {key} is pinned: {pinned}, but the pins are {pins:?}"));
+                return differ(format!("{name} reports pinned={pinned} for {key}, but the pins are {pins:?}"));
             }
         }
     }
@@ -35,7 +35,7 @@ pub fn check(core: &CoreSeen, intents: &[Intended]) -> Result<(), Violation> {
         let Some(last) = undisputed(core, intents, key) else { continue };
         if (last.kind == RequestKind::Pin) != pins.contains_key(key) {
             return differ(format!(
-                "{key} is pinned {:?}, but the last acknowledged intent is {last:?}",
+                "the pinned replica count of {key} is {:?}, but the last acknowledged intent is {last:?}",
                 pins.get(key)
             ));
         }

@@ -11,7 +11,9 @@ use crate::model::{CoreSeen, Violation};
 pub fn check(core: &CoreSeen, removed: &[NodeName]) -> Result<(), Violation> {
     let lists = |name: &NodeName| core.seen.iter().find(|node| node.view.member(name).is_some());
     match removed.iter().find_map(|name| Some((name, lists(name)?))) {
-        Some((name, node)) => Err(Violation::liveness(12, format!("{} lists {name}, which was removed", node.name))),
+        Some((name, node)) => {
+            Err(Violation::liveness(12, format!("{} still lists the removed member {name}", node.name)))
+        }
         None => Ok(()),
     }
 }

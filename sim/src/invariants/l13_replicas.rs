@@ -54,7 +54,9 @@ pub(crate) fn check_rationed(
             let ready: BTreeSet<NodeName> = node.ready(at).cloned().collect();
             // Nodes of the version before this one do not bring what is old here up to date.
             if ready != *have && !core.is_mixed {
-                return missing(format!("{key}: {name} sees it on {ready:?}, but it is on {have:?}"));
+                return missing(format!(
+                    "{key}: {name} lists the holders {ready:?}, but the actual holders are {have:?}"
+                ));
             }
             let owners: BTreeSet<NodeName> = located.owners.iter().cloned().collect();
             let mut lacking = owners.difference(have);
@@ -66,7 +68,7 @@ pub(crate) fn check_rationed(
                 || (have.len() >= owners.len() && owners.difference(have).all(|owner| tight.contains(owner)));
             if (!have.is_empty() || pinned.contains(key)) && !in_its_place {
                 let onset = last_wait(key).filter(|_| have.is_empty()).map_or(Onset::Unknown, Onset::Since);
-                let detail = format!("{key}: owned by {owners:?}, but on {have:?}");
+                let detail = format!("{key}: the owners are {owners:?}, but the holders are {have:?}");
                 return Err(Violation { onset, ..Violation::liveness(13, detail) });
             }
         }
@@ -89,7 +91,7 @@ pub fn check_number(core: &CoreSeen, config: &NodeConfig, in_pins: Option<usize>
         // A pin without a number keeps the one that the setting had then.
         let Some(wanted) = (if located.pinned { in_pins } else { Some(replicas) }) else { continue };
         if located.owners.len() != wanted.min(core.nodes.len()) {
-            let detail = format!("{} needs {wanted} replicas, and has the owners {:?}", located.key, located.owners);
+            let detail = format!("{} needs {wanted} replicas, but its owners are {:?}", located.key, located.owners);
             // The numbers of prefixes never change in a run.
             let onset =
                 if by_prefix.is_some() && !located.pinned { Onset::Since(Duration::ZERO) } else { Onset::Unknown };

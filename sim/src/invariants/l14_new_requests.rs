@@ -14,6 +14,8 @@ pub fn check(name: &str, key: &Key, answer: &Answer, was_published: bool) -> Res
     match answer {
         Answer::Body(StatusCode::OK, _) if was_published => Ok(()),
         Answer::Replied => Ok(()),
-        answer => Err(Violation::liveness(14, format!("request to {name} for {key}: {answer}"))),
+        answer => {
+            Err(Violation::liveness(14, format!("request to {name} for {key} failed after the faults ended: {answer}")))
+        }
     }
 }

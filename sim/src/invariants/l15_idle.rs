@@ -22,7 +22,10 @@ pub fn check_backlogs(core: &CoreSeen) -> Result<(), Violation> {
 /// Like [`check_backlogs`]. If the cache `is_full`, keys may stay under-replicated.
 pub(crate) fn check_work(core: &CoreSeen, is_full: bool) -> Result<(), Violation> {
     if core.running > 0 {
-        return Err(Violation::liveness(15, format!("{} updates still run", core.running)));
+        return Err(Violation::liveness(
+            15,
+            format!("{} updates are still running after the faults ended", core.running),
+        ));
     }
     for (name, status, _) in core.words()? {
         // Replicas beyond the number of remaining members stay missing, and the status has to show
@@ -37,7 +40,10 @@ pub(crate) fn check_work(core: &CoreSeen, is_full: bool) -> Result<(), Violation
             return Err(Violation::liveness(15, format!("{name} still has {} hot keys", status.hot)));
         }
         if let Some(update) = status.updates.first() {
-            return Err(Violation::liveness(15, format!("{name} says that an update of {} still runs", update.key)));
+            return Err(Violation::liveness(
+                15,
+                format!("{name} reports that an update of {} is still running", update.key),
+            ));
         }
         if status.fetching > 0 || lacks_more_than_members || !status.converged {
             return Err(Violation::liveness(15, format!("{name} is not idle: {status:?}")));
@@ -55,12 +61,13 @@ pub fn check_level(core: &CoreSeen, datagrams_per_machine: f64) -> Result<(), Vi
     let others = core.names.len() as f64;
     let most = DATAGRAMS + DATAGRAMS_EACH * others;
     if datagrams_per_machine > most {
-        let detail = format!("{datagrams_per_machine:.0} datagrams a second and machine in an idle cluster");
+        let detail =
+            format!("too much traffic in an idle cluster: {datagrams_per_machine:.0} datagrams per second per machine");
         return Err(Violation::liveness(15, detail));
     }
     let most = TASKS + TASKS_EACH * core.names.len();
     match core.tasks.iter().find(|(_, tasks)| *tasks > most) {
-        Some((name, tasks)) => Err(Violation::liveness(15, format!("{name} has {tasks} tasks and no work"))),
+        Some((name, tasks)) => Err(Violation::liveness(15, format!("{name} is idle, but still runs {tasks} tasks"))),
         None => Ok(()),
     }
 }

@@ -8,7 +8,9 @@ use crate::model::{CoreSeen, Violation};
 /// Some have an old one.
 pub fn check(core: &CoreSeen) -> Result<(), Violation> {
     match core.keys.iter().zip(&core.versions).find(|(_, versions)| versions.len() > 1) {
-        Some((key, versions)) => Err(Violation::liveness(20, format!("{key} is there in versions {versions:?}"))),
+        Some((key, versions)) => {
+            Err(Violation::liveness(20, format!("the holders of {key} still have different versions: {versions:?}")))
+        }
         None => Ok(()),
     }
 }

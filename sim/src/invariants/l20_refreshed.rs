@@ -13,9 +13,10 @@ use crate::model::Violation;
 /// A key has not been refreshed yet.
 pub fn check(asked: impl Iterator<Item = (Key, Duration)>, healed: Duration) -> Result<(), Violation> {
     match asked.into_iter().find(|(_, asked)| *asked <= healed) {
-        Some((key, asked)) => {
-            Err(Violation::liveness(20, format!("{key} is to be refreshed, and is as it was at {asked:?}")))
-        }
+        Some((key, asked)) => Err(Violation::liveness(
+            20,
+            format!("{key} has a refresh policy, but has not been refreshed since {asked:?}"),
+        )),
         None => Ok(()),
     }
 }

@@ -23,7 +23,7 @@ pub fn check(core: &CoreSeen, checked: impl Fn(&NodeName, &Key) -> Option<Durati
     }
     let is_sound = |name| !core.lost.iter().any(|losers| losers.contains(name));
     match core.words()?.find(|(name, status, _)| status.damaged > 0 && is_sound(*name)) {
-        Some((name, ..)) => Err(Violation::liveness(24, format!("{name} counts a sound copy as damaged"))),
+        Some((name, ..)) => Err(Violation::liveness(24, format!("{name} reports an intact copy as damaged"))),
         None => Ok(()),
     }
 }

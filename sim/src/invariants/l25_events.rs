@@ -22,7 +22,10 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
             if held.get(&located.key).is_some_and(|held| *held != claims) {
                 let told = if claims { "lost" } else { "has" };
                 let key = &located.key;
-                return Err(Violation::liveness(25, format!("by its events {name} {told} {key}, which is not so")));
+                return Err(Violation::liveness(
+                    25,
+                    format!("the event log says that {name} {told} {key}, but its claim says otherwise"),
+                ));
             }
         }
     }

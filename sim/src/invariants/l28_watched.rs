@@ -16,14 +16,18 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
             let known = &located.holders;
             let holders = read.holders.get(key).map_or(&[][..], Vec::as_slice);
             if holders != known.as_slice() {
-                let detail =
-                    format!("who watches {name} has read that {key} is at {holders:?}, and it is at {known:?}");
+                let detail = format!(
+                    "a watcher on {name} last saw the holders {holders:?} for {key}, but the current \
+                         holders are {known:?}"
+                );
                 return Err(Violation::liveness(28, detail));
             }
             let owned = read.owned.contains(key);
             let owners = &located.owners;
             if known.iter().any(|holding| holding.state != HoldingState::Failed) && owned != owners.contains(name) {
-                let detail = format!("{name} has told that it owns {key}: {owned}, and the owners are {owners:?}");
+                let detail = format!(
+                    "a watcher on {name} last saw owned={owned} for {key}, but the current owners are {owners:?}"
+                );
                 return Err(Violation::liveness(28, detail));
             }
         }

@@ -24,7 +24,7 @@ impl NoGoingBack {
                     let who = &node.name;
                     let of = &member.name;
                     let now = member.incarnation;
-                    let detail = format!("{who} saw incarnation {last} of {of}, and now {now}");
+                    let detail = format!("{who} saw the incarnation of {of} decrease from {last} to {now}");
                     return Err(Violation::safety(1, detail));
                 }
             }
@@ -32,13 +32,15 @@ impl NoGoingBack {
         let differs =
             |machine: &&MachineSeen| machine.status.as_ref().is_some_and(|(_, said)| said.ledger_mismatches > 0);
         if let Some(machine) = seen.machines.iter().find(differs) {
-            let detail = format!("{} had a copy of a ledger that differed from it", machine.name);
+            let detail =
+                format!("{} reports that its copy of a peer's ledger differed from the original", machine.name);
             return Err(Violation::safety(1, detail));
         }
         for (at, key) in seen.keys.iter().enumerate() {
             for node in &seen.nodes {
                 if let Some(name) = node.ready(at).find(|name| !had(name, key)) {
-                    let detail = format!("{} sees {key} on {name}, which never had it", node.name);
+                    let detail =
+                        format!("{} lists {name} as a holder of {key}, but that node never had the key", node.name);
                     return Err(Violation::safety(1, detail));
                 }
             }

@@ -12,7 +12,7 @@ use crate::model::Violation;
 /// There is such a key.
 pub fn check_start(name: &str, missing: Option<&Key>) -> Result<(), Violation> {
     match missing {
-        Some(key) => Err(Violation::safety(2, format!("{name} held {key}, and lacks it after a restart"))),
+        Some(key) => Err(Violation::safety(2, format!("{name} lost {key} in a restart"))),
         None => Ok(()),
     }
 }
@@ -26,5 +26,5 @@ pub fn check(name: &NodeName, key: &Key, holds: bool, vanished: bool) -> Result<
     if holds || vanished {
         return Ok(());
     }
-    Err(Violation::safety(2, format!("{name} claims {key} without having it")))
+    Err(Violation::safety(2, format!("{name} claims {key} as ready, but does not have the data")))
 }

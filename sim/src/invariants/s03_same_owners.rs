@@ -72,16 +72,25 @@ impl SameOwners {
                 owners.len() == replicas.min(expected) && owners.iter().collect::<BTreeSet<_>>().len() == owners.len()
             };
             if let Some(wrong) = owners.iter().find(|owners| !right(owners)) {
-                return Err(Violation::safety(3, format!("{who} sees {members:?} and owners {wrong:?}")));
+                return Err(Violation::safety(
+                    3,
+                    format!(
+                        "{who} computed duplicate owners or the wrong number of owners: {wrong:?} for the \
+                     members {members:?}"
+                    ),
+                ));
             }
         }
         if let Some(wrong) = new.iter().find(|owners| owners.iter().any(|owner| full.contains(owner))) {
-            return Err(Violation::safety(3, format!("{who} sees that {full:?} are full, and owners {wrong:?}")));
+            return Err(Violation::safety(
+                3,
+                format!("{who} chose the owners {wrong:?} for a new key, although it knows that {full:?} are full"),
+            ));
         }
         let (other, same) =
             self.computed.entry((replicas, members, zones)).or_insert_with(|| (who.clone(), owners.clone()));
         if *same != owners {
-            let detail = format!("{who} and {other} see the same members and different owners");
+            let detail = format!("{who} and {other} computed different owners from the same members");
             return Err(Violation::safety(3, detail));
         }
         Ok(())

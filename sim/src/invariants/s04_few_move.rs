@@ -33,7 +33,10 @@ impl FewMove {
                 continue;
             }
             if let Some(key) = moved_for_nothing(before.ring(), view.ring(), keys, seen.replicas) {
-                let detail = format!("{} moved {key} between nodes that stayed", node.name);
+                let detail = format!(
+                    "after a membership change, {} reassigned {key} between nodes that neither joined nor left",
+                    node.name
+                );
                 return Err(Violation::safety(4, detail));
             }
         }

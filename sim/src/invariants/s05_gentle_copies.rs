@@ -27,7 +27,10 @@ pub fn check<'a>(
     if copies < updaters.max(2) {
         return Ok(());
     }
-    Err(Violation::safety(5, format!("{node} uses all {updaters} updaters for copies")))
+    Err(Violation::safety(
+        5,
+        format!("{node} uses all {updaters} updaters for background copies, leaving none for requests"),
+    ))
 }
 
 /// Checks a copy of `bytes` that has ended. `rate` is in bytes a second, and 0 for no limit.
@@ -40,6 +43,6 @@ pub fn check_rate(node: &str, key: &Key, bytes: u64, took: Duration, rate: u64) 
     }
     Err(Violation::safety(
         5,
-        format!("{node} copied {bytes} bytes of {key} in {took:?}, at a limit of {rate} a second"),
+        format!("{node} copied {bytes} bytes of {key} in {took:?}, exceeding the limit of {rate} bytes per second"),
     ))
 }

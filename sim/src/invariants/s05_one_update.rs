@@ -18,10 +18,10 @@ pub(crate) fn displaced(running: &[Running], machine: usize, updaters: usize) ->
 pub fn check(running: &[Running], machine: usize, key: &Key, updaters: usize) -> Result<(), Violation> {
     let here = || running.iter().filter(|other| other.machine == machine);
     if here().any(|other| other.key == *key) {
-        return Err(Violation::safety(5, format!("machine {machine} updates {key} twice at once")));
+        return Err(Violation::safety(5, format!("machine {machine} runs two concurrent updates of {key}")));
     }
     if here().count() >= updaters {
-        return Err(Violation::safety(5, format!("machine {machine} runs more than {updaters} updates")));
+        return Err(Violation::safety(5, format!("machine {machine} runs more than {updaters} concurrent updates")));
     }
     Ok(())
 }

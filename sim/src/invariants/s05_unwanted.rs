@@ -25,6 +25,12 @@ pub fn check(
     if now <= due + NOTICED {
         return Ok(());
     }
-    Err(Violation::safety(5, format!("{node} has been fetching {key} since {began:?}, and no request waits for it"))
-        .since(due))
+    Err(Violation::safety(
+        5,
+        format!(
+            "{node} has not cancelled its stalled fetch of {key} (started at {began:?}), although \
+         no request is waiting for it"
+        ),
+    )
+    .since(due))
 }

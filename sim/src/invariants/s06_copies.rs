@@ -28,7 +28,7 @@ pub fn check(begun: &Begun, holder: Option<&NodeName>) -> Result<(), Violation> 
             let Begun { name, key, .. } = begun;
             Err(Violation::safety(
                 6,
-                format!("{name} fetches {key} from the upstream by itself, though {holder} has it"),
+                format!("{name} fetched {key} from the origin without a request, although {holder} has a copy"),
             ))
         }
         None => Ok(()),
@@ -42,9 +42,9 @@ pub fn check(begun: &Begun, holder: Option<&NodeName>) -> Result<(), Violation> 
 pub(crate) fn check_lost(begun: &Begun, is_disposable: bool, crashed: Option<&NodeName>) -> Result<(), Violation> {
     let reason = match crashed {
         _ if !begun.unasked => return Ok(()),
-        Some(holder) => format!("{holder} may return with it"),
-        None if is_disposable => "it is disposable".to_owned(),
+        Some(holder) => format!("its holder {holder} may still restart"),
+        None if is_disposable => "the key is disposable".to_owned(),
         None => return Ok(()),
     };
-    Err(Violation::safety(6, format!("{} fetches {} by itself, though {reason}", begun.name, begun.key)))
+    Err(Violation::safety(6, format!("{} fetched {} without a request, although {reason}", begun.name, begun.key)))
 }

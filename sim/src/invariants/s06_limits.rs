@@ -19,13 +19,18 @@ const MORE: usize = 3;
 /// There are too many.
 pub fn check(node: &str, limit: UpstreamLimit, running: usize, begun: usize) -> Result<(), Violation> {
     if limit.concurrency.is_some_and(|most| running >= most) {
-        return Err(Violation::safety(6, format!("{node} makes more than {:?} fetches at once", limit.concurrency)));
+        return Err(Violation::safety(
+            6,
+            format!("{node} exceeded the origin's limit of {:?} concurrent fetches", limit.concurrency),
+        ));
     }
     let in_time = |rate: f64| (rate * WINDOW.as_secs_f64()).ceil() as usize + MORE;
     match limit.per_second.filter(|rate| begun >= in_time(*rate)) {
         Some(rate) => {
-            let detail =
-                format!("{node} has begun {} fetches within {WINDOW:?}, at a limit of {rate} a second", begun + 1);
+            let detail = format!(
+                "{node} started {} fetches within {WINDOW:?}, exceeding the limit of {rate} per second",
+                begun + 1
+            );
             Err(Violation::safety(6, detail))
         }
         None => Ok(()),

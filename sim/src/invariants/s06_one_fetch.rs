@@ -18,7 +18,10 @@ pub fn check(running: &[Running], machine: usize, key: &Key, calm: Option<Durati
     match fetches.next() {
         Some(other) if calm.is_some_and(|calm| calm >= CALM) || other.machine == machine => {
             let other = other.machine;
-            Err(Violation::safety(6, format!("machine {machine} fetches {key} while machine {other} does")))
+            Err(Violation::safety(
+                6,
+                format!("machine {machine} started fetching {key} while machine {other} was already fetching it"),
+            ))
         }
         _ => Ok(()),
     }

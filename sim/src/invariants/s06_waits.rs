@@ -14,7 +14,7 @@ use crate::model::Violation;
 pub fn check(node: &str, key: &Key, now: Duration, until: Option<Duration>) -> Result<(), Violation> {
     match until.filter(|until| now < *until) {
         Some(until) => {
-            let detail = format!("{node} fetches {key}, though the upstream told it to wait until {until:?}");
+            let detail = format!("{node} fetched {key}, although the origin asked it not to retry before {until:?}");
             Err(Violation::safety(6, detail).belated())
         }
         None => Ok(()),
@@ -29,5 +29,11 @@ pub fn check_told(node: &str, key: &Key, told: Duration, left: Duration) -> Resu
     if told + Duration::from_secs(2) >= left {
         return Ok(());
     }
-    Err(Violation::safety(6, format!("{node} tells a client to wait {told:?} for {key}, and the upstream {left:?}")))
+    Err(Violation::safety(
+        6,
+        format!(
+            "{node} told a client to retry {key} after {told:?}, but the origin's rate limit lasts \
+         another {left:?}"
+        ),
+    ))
 }

@@ -19,7 +19,10 @@ pub const LATELY: Duration = Duration::from_secs(15);
 /// There are too few others.
 pub fn check(machine: &str, key: &Key, others: usize, needed: usize) -> Result<(), Violation> {
     if others < needed {
-        return Err(Violation::safety(7, format!("{machine} drops {key}, which is on {others} other disks")));
+        return Err(Violation::safety(
+            7,
+            format!("{machine} deleted {key}, leaving too few copies ({others} on other disks)"),
+        ));
     }
     Ok(())
 }
@@ -29,7 +32,7 @@ pub fn check(machine: &str, key: &Key, others: usize, needed: usize) -> Result<(
 /// # Errors
 /// There is one.
 pub fn check_order(machine: &str, used: &Key, unused: Option<&Key>) -> Result<(), Violation> {
-    let detail = |unused| format!("{machine} drops {used}, which clients use, and keeps {unused}, which they do not");
+    let detail = |unused| format!("{machine} evicted {used}, which is in use, instead of the unused {unused}");
     unused.map_or(Ok(()), |unused| Err(Violation::safety(7, detail(unused))))
 }
 
@@ -38,6 +41,6 @@ pub fn check_order(machine: &str, used: &Key, unused: Option<&Key>) -> Result<()
 /// # Errors
 /// There is one, which may count on that copy.
 pub fn check_agreed(machine: &NodeName, key: &Key, other: Option<&NodeName>) -> Result<(), Violation> {
-    let detail = |other| format!("{machine} drops {key} while {other} has another number of replicas");
+    let detail = |other| format!("{machine} trimmed {key} while {other} was configured with a different replica count");
     other.map_or(Ok(()), |other| Err(Violation::safety(7, detail(other))))
 }

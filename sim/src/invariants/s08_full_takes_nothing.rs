@@ -17,7 +17,8 @@ const GRACE: Duration = Duration::from_secs(1);
 pub fn check(machine: &str, key: &Key, full_for: Option<Duration>, has_it: bool) -> Result<(), Violation> {
     match full_for.filter(|full_for| *full_for > GRACE && !has_it) {
         Some(full_for) => {
-            let detail = format!("{machine} takes {key}, although its disk has been full for {full_for:?}");
+            let detail =
+                format!("{machine} accepted the new key {key}, although its disk has been full for {full_for:?}");
             Err(Violation::safety(8, detail))
         }
         None => Ok(()),
@@ -37,7 +38,7 @@ pub fn check_drain(
 ) -> Result<(), Violation> {
     match since.filter(|since| now > *since + GRACE && !has_it) {
         Some(since) => {
-            let detail = format!("{machine} takes {key}, although it has drained since {since:?}");
+            let detail = format!("{machine} accepted the new key {key}, although it has been draining since {since:?}");
             Err(Violation::safety(8, detail).since(since + GRACE))
         }
         None => Ok(()),

@@ -39,19 +39,19 @@ pub fn check(name: &str, key: &Key, answer: &Answer, truth: Truth) -> Result<(),
     match answer {
         Answer::Body(StatusCode::OK, _) | Answer::Rest(..) if was_published => Ok(()),
         Answer::Rest(first, bytes) => {
-            wrong(format!("{} bytes from byte {first} on that were never published", bytes.len()))
+            wrong(format!("received {} bytes at offset {first} that the origin never published", bytes.len()))
         }
         answer if answer.is_not_found() && may_lack => Ok(()),
         answer if answer.is_not_found() => wrong("not found, but it exists".into()),
         Answer::Body(status, bytes) => wrong(format!("{status} with {} bytes that were never published", bytes.len())),
-        Answer::Hangs => wrong("no answer long after the deadline".into()),
-        Answer::Error(error) if is_calm && !may_lack => wrong(format!("without any fault: {error}")),
+        Answer::Hangs => wrong("no response long after the deadline".into()),
+        Answer::Error(error) if is_calm && !may_lack => wrong(format!("failed with no fault active: {error}")),
         Answer::Problem(status, detail) if !TEMPORARY.contains(status) => wrong(format!("{status}: {detail}")),
         Answer::Problem(status, detail) if is_calm && !may_lack => {
-            wrong(format!("without any fault: {status}: {detail}"))
+            wrong(format!("failed with no fault active: {status}: {detail}"))
         }
-        Answer::BrokenOff(error) if is_calm => wrong(format!("broken off without any fault: {error}")),
-        Answer::NotRecorded(error) if is_calm => wrong(format!("an intent is refused without any fault: {error}")),
+        Answer::BrokenOff(error) if is_calm => wrong(format!("response interrupted with no fault active: {error}")),
+        Answer::NotRecorded(error) if is_calm => wrong(format!("intent rejected with no fault active: {error}")),
         Answer::Error(_) | Answer::Problem(..) | Answer::BrokenOff(_) | Answer::Ended(_) => Ok(()),
         Answer::Updated(..) | Answer::Accepted | Answer::Replied | Answer::Ready(_) => Ok(()),
         Answer::Recorded { .. } | Answer::NotRecorded(_) => Ok(()),
@@ -65,7 +65,8 @@ pub fn check(name: &str, key: &Key, answer: &Answer, truth: Truth) -> Result<(),
 pub fn check_broken(name: &str, key: &Key, error: &str, version: Option<usize>) -> Result<(), Violation> {
     match version.filter(|_| error.contains("no other holder has the same bytes")) {
         Some(version) => {
-            let detail = format!("{name} broke {key} off: {error}; but all holders have version {version}");
+            let detail =
+                format!("{name} aborted the response for {key}: {error}; but all holders have version {version}");
             Err(Violation::safety(9, detail))
         }
         None => Ok(()),
@@ -86,8 +87,11 @@ pub fn check_deadline(
     if waited <= patience + LATE {
         return Ok(());
     }
-    Err(Violation::safety(9, format!("{name} lets a request for {key} wait for {waited:?}, beyond {patience:?}"))
-        .since(began + patience))
+    Err(Violation::safety(
+        9,
+        format!("{name} kept a request for {key} waiting for {waited:?}, exceeding the timeout of {patience:?}"),
+    )
+    .since(began + patience))
 }
 
 /// Checks that a body of `key` broke off at `name`. `holder`: a node that could have sent the rest all the time.
@@ -95,6 +99,7 @@ pub fn check_deadline(
 /// # Errors
 /// There is one.
 pub fn check_resumed(name: &str, key: &Key, error: &str, holder: Option<&NodeName>) -> Result<(), Violation> {
-    let detail = |holder| format!("{name} broke {key} off: {error}; but {holder} has the rest");
+    let detail =
+        |holder| format!("{name} aborted the response for {key}: {error}; but it could have resumed from {holder}");
     holder.map_or(Ok(()), |holder| Err(Violation::safety(9, detail(holder))))
 }

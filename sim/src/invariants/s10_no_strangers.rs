@@ -12,7 +12,10 @@ pub fn check(seen: &Snapshot) -> Result<(), Violation> {
             let known = seen.machines.iter().find(|known| known.name == member.name);
             let is_provisional = member.name == node.name && member.address.ip().is_loopback();
             if !is_provisional && known.is_none_or(|known| known.address != first_address(member.address)) {
-                let detail = format!("{} takes {} at {} for a member", node.name, member.name, member.address);
+                let detail = format!(
+                    "{} lists {} at {} as a member, but no member has that name and address",
+                    node.name, member.name, member.address
+                );
                 return Err(Violation::safety(10, detail));
             }
         }

@@ -61,7 +61,7 @@ pub fn check_stalled(node: &str, key: &Key, answer: &Answer, due: Duration) -> R
     const BUFFERED_BYTES: usize = 600 << 10;
     if matches!(answer, Answer::Body(_, bytes) if bytes.len() > BUFFERED_BYTES) {
         return Err(
-            Violation::safety(11, format!("{node} does not cut off a client of {key} that stands still")).since(due)
+            Violation::safety(11, format!("{node} did not disconnect a client that stopped reading {key}")).since(due)
         );
     }
     Ok(())

@@ -25,5 +25,5 @@ pub fn check<'a>(
         return Ok(());
     }
     let kind = last.kind;
-    Err(Violation::safety(12, format!("{asked} acknowledged a {kind:?} of {key}, which does not hold there")))
+    Err(Violation::safety(12, format!("{asked} acknowledged a {kind:?} of {key}, but has not applied it")))
 }

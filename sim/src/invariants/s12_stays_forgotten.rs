@@ -41,7 +41,10 @@ impl Forgotten {
     pub fn check(&self, machine: usize, name: &str, key: &Key, reason: UpdateReason) -> Result<(), Violation> {
         let by_itself = matches!(reason, UpdateReason::Repair | UpdateReason::Rebalance);
         if by_itself && self.0.get(key).is_some_and(|known_by| known_by.contains(&machine)) {
-            return Err(Violation::safety(12, format!("{name} fetches {key} by itself, though it is forgotten")));
+            return Err(Violation::safety(
+                12,
+                format!("{name} started to repair or rebalance {key}, although it knows that the key was forgotten"),
+            ));
         }
         Ok(())
     }

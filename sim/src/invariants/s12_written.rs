@@ -13,8 +13,5 @@ pub fn check(node: &NodeName, key: &Key, has_written: bool) -> Result<(), Violat
     if has_written {
         return Ok(());
     }
-    Err(Violation::safety(
-        12,
-        format!("{node} confirmed an intent about {key}, and has written nothing since it was sent"),
-    ))
+    Err(Violation::safety(12, format!("{node} confirmed an intent for {key} without writing it to disk")))
 }

@@ -63,6 +63,10 @@ impl Repairs {
             return Ok(());
         }
         let due = self.mass_ended.map_or(since, |ended| since.max(ended + config.repair_delay));
-        Err(Violation::safety(13, format!("{key} has lacked copies since {since:?}, and no node makes one")).since(due))
+        Err(Violation::safety(
+            13,
+            format!("{key} has been under-replicated since {since:?}, but no node is repairing it"),
+        )
+        .since(due))
     }
 }

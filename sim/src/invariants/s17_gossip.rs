@@ -23,11 +23,12 @@ pub fn check(seen: &Snapshot, begun: usize) -> Result<(), Violation> {
         if status.gossip_identities > most {
             let name = &machine.name;
             let identities = status.gossip_identities;
-            let detail = format!("{name} gossips of {identities} identities, though there are {most} at most");
+            let detail = format!("{name} has {identities} identities in its gossip state, expected at most {most}");
             return Err(Violation::safety(17, detail).belated());
         }
         if status.gossip_largest > MESSAGE_BYTES_MAX {
-            let detail = format!("{} has sent a gossip message of {} bytes", machine.name, status.gossip_largest);
+            let detail =
+                format!("{} sent an oversized gossip message of {} bytes", machine.name, status.gossip_largest);
             return Err(Violation::safety(17, detail));
         }
     }

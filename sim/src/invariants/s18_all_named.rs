@@ -12,9 +12,10 @@ use crate::model::Violation;
 /// There is such a member.
 pub fn check(asked: &str, key: &Key, unnamed: &[NodeName]) -> Result<(), Violation> {
     match unnamed.first() {
-        Some(name) => {
-            Err(Violation::safety(18, format!("{asked} acknowledged an intent about {key} without a word of {name}")))
-        }
+        Some(name) => Err(Violation::safety(
+            18,
+            format!("{asked} acknowledged an intent for {key} without reporting whether {name} has it"),
+        )),
         None => Ok(()),
     }
 }
@@ -27,5 +28,5 @@ pub fn check_update(asked: &str, key: &Key, unnamed: &[NodeName]) -> Result<(), 
     if unnamed.is_empty() {
         return Ok(());
     }
-    Err(Violation::safety(18, format!("{asked} does not say whether {unnamed:?} have the update of {key}")))
+    Err(Violation::safety(18, format!("{asked} did not report whether {unnamed:?} received the update of {key}")))
 }

@@ -24,7 +24,7 @@ const NEWS: Duration = Duration::from_secs(5);
 /// It fetches a key that is there.
 pub fn check_own(begun: &Begun, may_distrust: bool, scanned: Option<Duration>) -> Result<(), Violation> {
     if begun.fetched && begun.is_needless && !may_distrust {
-        let detail = format!("{} fetches {}, which is on its disk", begun.name, begun.key);
+        let detail = format!("{} fetched {}, which is already on its disk", begun.name, begun.key);
         return Err(Violation::safety(19, detail).since(scanned.unwrap_or(begun.at)));
     }
     Ok(())
@@ -70,7 +70,10 @@ impl InPlace {
         match holder.filter(|_| begun.fetched && self.0.contains(&begun.key)) {
             Some(holder) => {
                 let Begun { name, key, .. } = begun;
-                Err(Violation::safety(19, format!("{name} fetches {key} from the upstream, though {holder} has it")))
+                Err(Violation::safety(
+                    19,
+                    format!("{name} fetched {key} from the origin, although {holder} has a copy"),
+                ))
             }
             None => Ok(()),
         }
@@ -108,7 +111,7 @@ impl InPlace {
         }
         let since = absences.gone.iter().map(|(number, since)| format!("{} since {since:?}", number + 1));
         let gone = since.collect::<Vec<_>>().join(", ");
-        let detail = format!("{name} copies {key}, which was in place; away are: {gone}");
+        let detail = format!("{name} copied {key}, although no repair was due; absent nodes: {gone}");
         // An absence that is too short by itself may have been counted from an earlier one.
         let onset = absences.returned.filter(|_| !is_overdue).or(others().max());
         Err(Violation::safety(19, detail).since(onset.unwrap_or(*at)))

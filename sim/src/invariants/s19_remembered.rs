@@ -61,7 +61,10 @@ impl Remembered {
                         .filter(|_| is_here && has_kept(other, key) && !has_read(other, key))
                         .unwrap_or(seen.now);
                     if seen.now >= since + WITHDRAWN {
-                        let detail = format!("{} does not know any more that {other} has {key}", node.name);
+                        let detail = format!(
+                            "{} stopped listing {other} as a holder of {key} during that node's startup scan",
+                            node.name
+                        );
                         return Err(Violation::safety(19, detail).since(since));
                     }
                     *missing = Some(since);

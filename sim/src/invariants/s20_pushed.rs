@@ -18,6 +18,9 @@ pub fn check(node: &NodeName, key: &Key, at: Duration, idle: Duration) -> Result
     if idle < BEGINS {
         return Ok(());
     }
-    Err(Violation::safety(20, format!("{node} accepted a push for {key} at {at:?}, and no node asks the upstream"))
-        .since(at))
+    Err(Violation::safety(
+        20,
+        format!("{node} accepted a push for {key} at {at:?}, but no node has contacted the origin since"),
+    )
+    .since(at))
 }

@@ -14,8 +14,7 @@ pub fn check(node: &NodeName, key: &Key, had: usize, has: usize) -> Result<(), V
     if has >= had {
         return Ok(());
     }
-    let detail =
-        format!("{node} has version {has} of {key} after an update, and the upstream had version {had} before");
+    let detail = format!("{node} has version {has} of {key} after an update, but the origin already had version {had}");
     Err(Violation::safety(20, detail))
 }
 
@@ -27,7 +26,10 @@ pub fn check_demand(name: &str, key: &Key, demanded: usize, has: usize) -> Resul
     if has >= demanded {
         return Ok(());
     }
-    Err(Violation::safety(20, format!("{name} answers version {has} of {key} to a client that demands {demanded}")))
+    Err(Violation::safety(
+        20,
+        format!("{name} served version {has} of {key} to a client that required version {demanded}"),
+    ))
 }
 
 /// Checks an answer of `name` to a client that demands what the upstream does not have.
@@ -38,6 +40,9 @@ pub fn check_lacking(name: &str, key: &Key, answer: &Answer) -> Result<(), Viola
     if answer.is_not_found() {
         return Ok(());
     }
-    let detail = format!("{name} answers to a client that demands of {key} what the upstream lacks: {answer}");
+    let detail = format!(
+        "{name} should have returned not found for a version of {key} that the origin lacks, \
+         but returned: {answer}"
+    );
     Err(Violation::safety(20, detail))
 }

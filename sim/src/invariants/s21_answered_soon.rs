@@ -52,7 +52,10 @@ pub fn check(
     if waited <= soon + transfer {
         return Ok(());
     }
-    let detail = format!("{asked} has not answered for {key}, though it could have asked {holder} for {waited:?}");
+    let detail = format!(
+        "{asked} has not answered a request for {key}, although the holder {holder} has been \
+         reachable for {waited:?}"
+    );
     let due = answerable_since + if way == Way::Relayed { CUT_NOTICED } else { Duration::ZERO };
     Err(Violation::safety(21, detail).since(due))
 }
@@ -79,5 +82,8 @@ pub fn check_end(
     if !gave_up || took + EARLY >= patience {
         return Ok(());
     }
-    Err(Violation::safety(21, format!("{asked} gave up {key} after {took:?} of {patience:?}: {error}")))
+    Err(Violation::safety(
+        21,
+        format!("{asked} gave up on {key} after {took:?}, before the timeout of {patience:?}: {error}"),
+    ))
 }

@@ -30,7 +30,7 @@ pub fn check_idle(
 ) -> Result<(), Violation> {
     match copies_since.filter(|since| status.converged && *since + MOMENT <= asked) {
         Some(since) => {
-            let detail = format!("{name} says that nothing is left to do, and has been getting a key since {since:?}");
+            let detail = format!("{name} reports that it has converged, but has been updating a key since {since:?}");
             Err(Violation::safety(22, detail))
         }
         None => Ok(()),
@@ -49,7 +49,7 @@ pub fn check_room(
 ) -> Result<(), Violation> {
     match relieved.filter(|since| status.full && *since + MOMENT <= asked) {
         Some(since) => {
-            Err(Violation::safety(22, format!("{name} says that it is full, and has had space since {since:?}")))
+            Err(Violation::safety(22, format!("{name} reports a full disk, but has had free space since {since:?}")))
         }
         None => Ok(()),
     }
@@ -61,7 +61,7 @@ pub fn check_room(
 /// It waits for others, as if it had never met them.
 pub fn check_readiness(name: &str, was_ready: bool, why: &str) -> Result<(), Violation> {
     if was_ready && why.contains("joining") {
-        return Err(Violation::safety(22, format!("{name} was ready, and is not any more: {why}")));
+        return Err(Violation::safety(22, format!("{name} went from ready to not ready: {why}")));
     }
     Ok(())
 }
@@ -73,7 +73,7 @@ pub fn check_readiness(name: &str, was_ready: bool, why: &str) -> Result<(), Vio
 pub fn check_ready(name: &str, leaves_for: Option<Duration>) -> Result<(), Violation> {
     match leaves_for.filter(|leaves_for| *leaves_for >= MOMENT) {
         Some(since) => {
-            Err(Violation::safety(22, format!("{name} says that it is ready, and began to go {since:?} ago")))
+            Err(Violation::safety(22, format!("{name} reports that it is ready, but started leaving {since:?} ago")))
         }
         None => Ok(()),
     }
@@ -105,13 +105,16 @@ impl Lacking {
     /// It is not true.
     pub fn check(&self, name: &NodeName, asked: Duration, status: &Status, met: bool) -> Result<(), Violation> {
         if status.converged && !met {
-            let detail = format!("{name} says that it has joined, and has met no other node since it started");
+            let detail =
+                format!("{name} reports that it has converged, but has not reached any other node since it started");
             return Err(Violation::safety(22, detail));
         }
         let known = self.0.iter().find(|(_, since)| asked >= **since + SOON);
         match known {
             Some((key, since)) if status.under_replicated == 0 => {
-                let detail = format!("{name} says that no key lacks replicas, and {key} does since {since:?}");
+                let detail = format!(
+                    "{name} reports no under-replicated keys, but {key} has been under-replicated since {since:?}"
+                );
                 Err(Violation::safety(22, detail).since(*since))
             }
             _ => Ok(()),

@@ -41,7 +41,7 @@ pub fn check_known(name: &str, key: &Key, known: usize, now: usize, holder: &Nod
     if now >= known {
         return Ok(());
     }
-    let detail = format!("{name} answers version {now} of {key}, and knows that {holder} has version {known}");
+    let detail = format!("{name} served version {now} of {key}, although it knows that {holder} has version {known}");
     Err(Violation::safety(23, detail))
 }
 
@@ -54,7 +54,9 @@ pub fn check(name: &str, key: &Key, before: usize, now: usize, holder: Option<&N
     match holder.filter(|_| now < before) {
         None => Ok(()),
         Some(holder) => {
-            let detail = format!("{name} answers version {now} of {key} after {before}, which {holder} has");
+            let detail = format!(
+                "{name} served version {now} of {key} after serving version {before}, which {holder} still has"
+            );
             Err(Violation::safety(23, detail))
         }
     }

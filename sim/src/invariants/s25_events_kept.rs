@@ -16,10 +16,11 @@ pub const LAST: Duration = Duration::from_secs(3);
 /// One is missing.
 pub fn check(node: &str, before: &BTreeMap<u64, Duration>, events: &[Event]) -> Result<(), Violation> {
     match before.iter().find(|(id, _)| !events.iter().any(|event| event.id == **id)) {
-        Some((id, seen)) => {
-            Err(Violation::safety(25, format!("{node} has forgotten event {id}, which was older than {LAST:?}"))
-                .since(*seen))
-        }
+        Some((id, seen)) => Err(Violation::safety(
+            25,
+            format!("{node} lost event {id} in a crash, although the event was older than {LAST:?}"),
+        )
+        .since(*seen)),
         None => Ok(()),
     }
 }

@@ -39,7 +39,10 @@ impl Departures {
                     continue;
                 }
                 if let Some(key) = only_on(gone) {
-                    let detail = format!("{} does not list {gone} any more, which alone has {key}", node.name);
+                    let detail = format!(
+                        "{} removed {gone} from its member list, although that node has the only copy of {key}",
+                        node.name
+                    );
                     return Err(Violation::safety(26, detail));
                 }
             }

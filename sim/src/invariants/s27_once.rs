@@ -10,7 +10,7 @@ use crate::model::Violation;
 /// More than once.
 pub fn check(node: &str, key: &Key, times: usize) -> Result<(), Violation> {
     if times > 1 {
-        let detail = format!("{node} sent a request about {key} {times} times, which must not be repeated");
+        let detail = format!("{node} sent a non-idempotent request for {key} {times} times");
         return Err(Violation::safety(27, detail));
     }
     Ok(())

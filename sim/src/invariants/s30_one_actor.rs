@@ -13,7 +13,9 @@ use crate::model::Violation;
 /// The number is not larger.
 pub fn check_begin(key: &Key, fence: u64, before: Option<u64>) -> Result<(), Violation> {
     match before.filter(|before| fence <= *before) {
-        Some(before) => violated(format!("actor {before} of {key} handed over to actor {fence}")),
+        Some(before) => {
+            violated(format!("the fencing token of {key} did not increase in an actor handoff: {before}, then {fence}"))
+        }
         None => Ok(()),
     }
 }
@@ -23,7 +25,7 @@ pub fn check_begin(key: &Key, fence: u64, before: Option<u64>) -> Result<(), Vio
 /// # Errors
 /// Two actors have this number.
 pub fn check_reply(key: &Key, fence: u64, is_new: bool) -> Result<(), Violation> {
-    if is_new { Ok(()) } else { violated(format!("two actors of {key} are number {fence}")) }
+    if is_new { Ok(()) } else { violated(format!("two actors of {key} have the same fencing token {fence}")) }
 }
 
 /// Checks that an actor counts on. `before`: the largest count that a caller had got before this one asked.
@@ -31,7 +33,11 @@ pub fn check_reply(key: &Key, fence: u64, is_new: bool) -> Result<(), Violation>
 /// # Errors
 /// It has forgotten something.
 pub fn check_memory(key: &Key, before: u64, count: u64) -> Result<(), Violation> {
-    if count > before { Ok(()) } else { violated(format!("{key} has counted to {before}, and then to {count}")) }
+    if count > before {
+        Ok(())
+    } else {
+        violated(format!("the actor of {key} lost state: its counter returned {count} after {before}"))
+    }
 }
 
 /// Checks on which machines actors of a key run.
@@ -39,7 +45,7 @@ pub fn check_memory(key: &Key, before: u64, count: u64) -> Result<(), Violation>
 /// # Errors
 /// There are several.
 pub fn check_alone(key: &Key, machines: &[usize]) -> Result<(), Violation> {
-    if machines.len() <= 1 { Ok(()) } else { violated(format!("{key} has actors on the machines {machines:?}")) }
+    if machines.len() <= 1 { Ok(()) } else { violated(format!("{key} has concurrent actors on machines {machines:?}")) }
 }
 
 /// Checks a call that failed after it had `waited`. Calls wait for a move, which may outlast only a short `timeout`.

@@ -43,15 +43,17 @@ impl Spread {
                 let wrong = if known.is_some() != copy(&peer.located[at], &peer.name).is_some() {
                     "that node claims otherwise"
                 } else if known == Some(HoldingState::Stale) && node.ready(at).next().is_none() {
-                    "knows no live node with newer data"
+                    "it knows of no live node with newer data"
                 } else {
                     continue;
                 };
                 let pair = (node.machine, peer.machine);
                 let since = before.get(&pair).copied().unwrap_or(seen.now);
                 if seen.now > since + patience {
-                    let detail =
-                        format!("{} sees {key} at {} as {known:?} since {since:?}, and {wrong}", node.name, peer.name);
+                    let detail = format!(
+                        "{} has listed {key} on {} as {known:?} since {since:?}, but {wrong}",
+                        node.name, peer.name
+                    );
                     let violation = Violation::safety(31, detail);
                     // Before a cut, nodes knew enough. Other faults may have left something behind.
                     return Err(if since > began || has_cut { violation.since(since) } else { violation.belated() });

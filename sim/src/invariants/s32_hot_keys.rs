@@ -33,7 +33,11 @@ impl Heat {
         let Some(most) = node.located.iter().max_by_key(|located| located.owners.len()) else { return Ok(()) };
         let usual = |key| of_prefix(&config.prefix_replicas, key).copied().unwrap_or(config.replicas);
         if let Some(it) = node.located.iter().find(|it| it.owners.len() > usual(&it.key) + config.hot_replicas) {
-            return Err(Violation::safety(32, format!("{} has the owners {:?}", it.key, it.owners)).belated());
+            return Err(Violation::safety(
+                32,
+                format!("{} has more owners than hot_replicas allows: {:?}", it.key, it.owners),
+            )
+            .belated());
         }
         // Only a few keys have extra replicas at a time.
         let has_room =
@@ -49,7 +53,7 @@ impl Heat {
         };
         match self.0.iter().find(|(_, reads)| is_hot(reads)) {
             Some((key, _)) => {
-                Err(Violation::safety(32, format!("{key} is hot, and gets no further owner")).since(seen.now - SOON))
+                Err(Violation::safety(32, format!("{key} is hot, but got no extra owner")).since(seen.now - SOON))
             }
             None => Ok(()),
         }

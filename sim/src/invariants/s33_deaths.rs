@@ -22,7 +22,8 @@ pub fn check_dead(seen: &Snapshot, dead: &[Name], at: Duration, profile: &Profil
     }
     for node in seen.nodes.iter().filter(|node| node.is_node) {
         if let Some(member) = node.view.alive().find(|member| dead.iter().any(|name| name == member.name.as_str())) {
-            let detail = format!("{} takes {} for alive, which died {silent:?} ago", node.name, member.name);
+            let detail =
+                format!("{} still considers {} alive, although it died {silent:?} ago", node.name, member.name);
             return Err(Violation::safety(33, detail).since(at));
         }
     }
@@ -38,7 +39,7 @@ pub fn check_living(seen: &Snapshot) -> Result<(), Violation> {
         if node.view.member(&other.name).is_some_and(|member| member.state == MemberState::Dead) {
             return Err(Violation::safety(
                 33,
-                format!("{} takes {} for dead without any fault", node.name, other.name),
+                format!("{} considers {} dead with no fault active", node.name, other.name),
             ));
         }
     }

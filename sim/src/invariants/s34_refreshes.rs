@@ -88,8 +88,11 @@ impl Refreshes {
         if passed >= least {
             return Ok(());
         }
-        Err(Violation::safety(34, format!("{node} refreshes {key} after {passed:?}, and its policy says {least:?}"))
-            .since(*self.hasty.get(key).unwrap_or(last)))
+        Err(Violation::safety(
+            34,
+            format!("{node} refreshed {key} after {passed:?}, but the policy's minimum interval is {least:?}"),
+        )
+        .since(*self.hasty.get(key).unwrap_or(last)))
     }
 
     /// Checks a key that a node has had `since` then. `may_go`: no client has ever pinned it.
@@ -100,14 +103,19 @@ impl Refreshes {
         let Some(policy) = self.policy(key) else { return Ok(()) };
         let most = policy.max.unwrap_or(policy.interval).mul_f64(1.0 + policy.jitter);
         if let Some(last) = self.asked.get(key).filter(|last| now > since.max(**last) + most + LATE) {
-            return Err(
-                Violation::safety(34, format!("{key} was refreshed at {last:?}, and not within {most:?}")).since(*last)
-            );
+            return Err(Violation::safety(
+                34,
+                format!("{key} was last refreshed at {last:?}, but the policy's maximum interval is {most:?}"),
+            )
+            .since(*last));
         }
         let is_due = |at: &&Duration| since < **at && self.was_punctual(**at) && now > **at + self.drop_deleted + LATE;
         match self.deleted.get(key).filter(|_| may_go && !self.drop_deleted.is_zero()).filter(is_due) {
-            Some(at) => Err(Violation::safety(34, format!("{key} stays, and was found to be deleted at {at:?}"))
-                .since(*at + self.drop_deleted)),
+            Some(at) => Err(Violation::safety(
+                34,
+                format!("{key} is still stored, although the origin reported it as deleted at {at:?}"),
+            )
+            .since(*at + self.drop_deleted)),
             None => Ok(()),
         }
     }

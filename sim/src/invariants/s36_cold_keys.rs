@@ -13,9 +13,10 @@ pub const NODES: usize = 3;
 /// The request failed although there is one.
 pub fn check(name: &NodeName, key: &Key, answer: &Answer, healthy: Option<&NodeName>) -> Result<(), Violation> {
     match healthy.filter(|_| !answer.is_good()) {
-        Some(healthy) => {
-            Err(Violation::safety(36, format!("{name} fails for {key}, which {healthy} could fetch: {answer}")))
-        }
+        Some(healthy) => Err(Violation::safety(
+            36,
+            format!("request to {name} for {key} failed, although {healthy} could have fetched it: {answer}"),
+        )),
         None => Ok(()),
     }
 }

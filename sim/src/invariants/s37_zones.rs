@@ -23,7 +23,14 @@ pub fn check_owners(node: &NodeSeen) -> Result<(), Violation> {
         let owners = &located.owners;
         let used: BTreeSet<&Zone> = owners.iter().filter_map(|owner| node.view.zone_of(owner)).collect();
         if let Some(unused) = with_space.difference(&used).next().filter(|_| used.len() < owners.len()) {
-            return Err(Violation::safety(37, format!("{} puts {key} on {owners:?}, and not in {unused}", node.name)));
+            return Err(Violation::safety(
+                37,
+                format!(
+                    "{} places {key} on {owners:?}, using one zone twice although zone {unused} has space \
+                 and no replica",
+                    node.name
+                ),
+            ));
         }
     }
     Ok(())
@@ -43,5 +50,8 @@ pub fn check_drop(
     if left.contains(zone) || left.len() >= replicas {
         return Ok(());
     }
-    Err(Violation::safety(37, format!("{node} drops the last copy of {key} in {zone}, which leaves only {left:?}")))
+    Err(Violation::safety(
+        37,
+        format!("{node} deleted the last copy of {key} in zone {zone}, leaving copies only in {left:?}"),
+    ))
 }

@@ -29,11 +29,11 @@ impl Readiness<'_> {
     pub(crate) fn check(self, config: &NodeConfig) -> Result<(), Violation> {
         let is_overdue = self.former_member_for.is_some_and(|time| time > config.profile.gossip_interval * ROUNDS);
         let wrong = match (self.is_ready, self.missed_pin) {
-            (false, _) if self.was_ready => "was ready, and is not any more".to_owned(),
+            (false, _) if self.was_ready => "went from ready to not ready".to_owned(),
             (false, _) if is_overdue && config.expect_members <= 1 => {
-                "has been a member, and does not become ready".to_owned()
+                "did not become ready in time after a restart".to_owned()
             }
-            (true, Some(key)) => format!("is ready without the pin of {key}"),
+            (true, Some(key)) => format!("became ready before it received the pin of {key}"),
             _ => return Ok(()),
         };
         Err(Violation::safety(38, format!("{} {wrong}", self.name)))

@@ -17,7 +17,7 @@ pub(crate) fn check_stops(lost: Option<&Key>) -> Result<(), Violation> {
 pub(crate) fn check_pins(lost: Option<&Key>, steady: Duration, config: &NodeConfig) -> Result<(), Violation> {
     // Repairs begin up to a quarter of the delay later.
     match lost.filter(|_| steady > config.repair_delay.mul_f64(1.25) + CALM) {
-        Some(key) => Err(Violation::safety(39, format!("{key} is pinned, and has had no copy for {steady:?}"))),
+        Some(key) => Err(Violation::safety(39, format!("{key} is pinned, but has had no copy for {steady:?}"))),
         None => Ok(()),
     }
 }

@@ -34,7 +34,10 @@ impl Listed {
     ) -> Result<(), Violation> {
         for (name, period) in &self.0 {
             if view.member(name).is_none() && period.longest >= SAVED && !may_go(name) {
-                return Err(Violation::safety(40, format!("{} has forgotten {name}", view.me())));
+                return Err(Violation::safety(
+                    40,
+                    format!("{} lost {name} from its member list in a restart", view.me()),
+                ));
             }
         }
         for member in view.members().filter(|member| !member.observer) {
@@ -72,7 +75,7 @@ impl Listed {
         {
             return Err(Violation::safety(
                 40,
-                format!("{} still pauses repairs after the end of the pause", view.me()),
+                format!("{} has not resumed repairs, although mass_failure_pause has elapsed", view.me()),
             ));
         }
         Ok(())

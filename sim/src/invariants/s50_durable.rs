@@ -45,8 +45,12 @@ impl History {
                 End::Counted { count, .. } => places.is_empty() && (floor..=applied.len()).contains(&count),
                 End::NotApplied => places.is_empty(),
             };
-            let detail =
-                || format!("call {id} ({call:?}) began after a count of {floor}, and was applied at {places:?}");
+            let detail = || {
+                format!(
+                    "call {id} ({call:?}) is not linearizable: it began after the count reached {floor}, \
+                     and was applied at positions {places:?}"
+                )
+            };
             Violation::unless(is_explained && places.iter().all(|place| *place > floor), 50, detail)?;
         }
         Ok(())

@@ -76,15 +76,15 @@ impl std::fmt::Display for Answer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Body(status, bytes) => write!(f, "{} with {} bytes", status.as_u16(), bytes.len()),
-            Self::Rest(first, bytes) => write!(f, "{} bytes from byte {first} on", bytes.len()),
-            Self::Updated(good, bad, _) => write!(f, "{} replicas updated, {bad} not", good.len()),
+            Self::Rest(first, bytes) => write!(f, "{} bytes at offset {first}", bytes.len()),
+            Self::Updated(good, bad, _) => write!(f, "{} replicas updated, {bad} not updated", good.len()),
             Self::Accepted => f.write_str("accepted"),
             Self::Replied => f.write_str("replied"),
             Self::Ready(Ok(())) => f.write_str("ready"),
             Self::Ready(Err(why)) => write!(f, "not ready: {why}"),
             Self::Recorded { confirmed, .. } => write!(f, "recorded on {confirmed:?}"),
             Self::NotRecorded(error) => write!(f, "not recorded: {error}"),
-            Self::BrokenOff(error) => write!(f, "broken off: {error}"),
+            Self::BrokenOff(error) => write!(f, "interrupted: {error}"),
             Self::Error(error) => error.fmt(f),
             Self::Problem(status, detail) => write!(f, "{}: {detail}", status.as_u16()),
             Self::Ended(how) => write!(f, "ended: {how}"),

@@ -69,13 +69,13 @@ impl Link {
     pub fn check(&self) -> Result<(), String> {
         let shares = [self.loss, self.duplication, self.reordering, self.corruption];
         if shares.iter().any(|share| !(0.0..=1.0).contains(share)) {
-            return Err("loss, duplication, reordering and corruption are shares, 0 to 1".into());
+            return Err("loss, duplication, reordering and corruption must be between 0 and 1".into());
         }
         if self.latency + self.jitter > Duration::from_secs(60) {
-            return Err("latency and jitter: at most a minute".into());
+            return Err("latency plus jitter must be at most one minute".into());
         }
         if self.mtu != 0 && self.mtu < 1_200 {
-            return Err("mtu: 1200 bytes at least, or 0 for no limit".into());
+            return Err("mtu must be at least 1200 bytes, or 0 for no limit".into());
         }
         Ok(())
     }

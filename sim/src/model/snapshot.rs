@@ -165,7 +165,7 @@ impl CoreSeen {
     pub fn all(&self) -> Result<&[NodeSeen], Violation> {
         let serves = |name: &&NodeName| !self.seen.iter().any(|seen| seen.name == **name);
         match self.names.iter().find(serves) {
-            Some(name) => Err(Violation::liveness(12, format!("{name} does not serve"))),
+            Some(name) => Err(Violation::liveness(12, format!("{name} is not serving"))),
             None => Ok(&self.seen),
         }
     }

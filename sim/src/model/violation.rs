@@ -22,20 +22,20 @@ pub struct Violation {
     pub class: Class,
     /// Its number in the design; 0 for a panic or a property of a user.
     pub property: u8,
-    /// The observation.
+    /// A description of the failure.
     pub detail: String,
-    /// When nodes began to fail the property.
+    /// The time at which the violation began.
     pub onset: Onset,
 }
 
-/// When nodes began to fail a property. A check with a deadline notices that only later.
+/// The time at which a violation began. A check with a deadline detects it only later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Onset {
-    /// At the moment of the violation: a node has just done what it must not.
+    /// At the time of detection.
     Now,
     /// At this virtual time, when a node had to act on something and did not.
     Since(Duration),
-    /// At some time before, which the check does not know.
+    /// At an unknown earlier time.
     Unknown,
 }
 
@@ -60,19 +60,19 @@ impl Violation {
         Self { class: Class::Own, property: 0, detail: detail.into(), onset: Onset::Unknown }
     }
 
-    /// A task has not yielded since this moment, so that time stands still.
+    /// Reports a task that has not yielded since this time, which blocks the simulated clock.
     #[must_use]
     pub fn stuck(since: Duration) -> Self {
         Self::safety(11, format!("a task of a node has not yielded since {since:?}"))
     }
 
-    /// The same, which began at this virtual time.
+    /// Sets the onset to this virtual time.
     #[must_use]
     pub fn since(self, at: Duration) -> Self {
         Self { onset: Onset::Since(at), ..self }
     }
 
-    /// The same, which began at an unknown time.
+    /// Marks the onset as unknown.
     #[must_use]
     pub fn belated(self) -> Self {
         Self { onset: Onset::Unknown, ..self }
@@ -89,13 +89,13 @@ impl Violation {
         self.detail.lines().next().filter(|_| self.class == Class::Crash)
     }
 
-    /// The first key that the observation names, if keys have a slash, as those of scripts do.
+    /// Returns the first key in the detail. Only recognizes keys with a slash, such as those in scripts.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         self.detail.split([' ', ',', ':', '`']).find(|word| word.contains('/'))
     }
 
-    /// A violation of the promise not to panic.
+    /// Reports a panic.
     pub fn crash(detail: impl Into<String>) -> Self {
         Self { class: Class::Crash, property: 0, detail: detail.into(), onset: Onset::Now }
     }

@@ -112,7 +112,7 @@ impl Watched {
     fn reach_origin(&self) -> Result<(), UpdateError> {
         self.outages().clear();
         if self.oracle.truth().without_origin.contains(&self.machine) {
-            return Err(UpdateError::Unavailable("no route to the upstream".into()));
+            return Err(UpdateError::Unavailable("no route to the origin".into()));
         }
         Ok(())
     }
@@ -197,7 +197,8 @@ impl Provider for Watched {
         let removed = self.inner.remove(key).await;
         let is_there = self.inner.has(key).await.unwrap_or(removed.is_err());
         if removed.is_ok() && is_there {
-            let detail = format!("the provider has removed {key} from machine {}, and still has it", self.machine);
+            let detail =
+                format!("the provider reported that it removed {key} from machine {}, but still has it", self.machine);
             self.oracle.truth().blame(Err(Violation::safety(12, detail)));
         }
         if !is_there {

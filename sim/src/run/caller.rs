@@ -81,7 +81,7 @@ pub(super) async fn answer(
         K::Unpin => recorded(&client, &key, false, client.unpin(&key)).await,
         K::Forget => recorded(&client, &key, false, client.forget(&key)).await,
         #[cfg(not(feature = "gateway"))]
-        _ => Answer::BrokenOff("datad-sim lacks its feature `gateway`".to_owned()),
+        _ => Answer::BrokenOff("datad-sim was built without the `gateway` feature".to_owned()),
     }
 }
 

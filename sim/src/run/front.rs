@@ -81,8 +81,10 @@ pub(super) async fn get_if_changed(front: &Front, mut request: Request<Bytes>) -
     };
     request.headers_mut().insert(header::IF_NONE_MATCH, tag.clone());
     match get(request).await {
-        (_, Answer::Body(StatusCode::NOT_MODIFIED, bytes)) if bytes.is_empty() => Answer::Ended("not changed".into()),
-        (Some(same), Answer::Body(status, _)) if same == tag => Answer::Problem(status, "the client has this".into()),
+        (_, Answer::Body(StatusCode::NOT_MODIFIED, bytes)) if bytes.is_empty() => Answer::Ended("not modified".into()),
+        (Some(same), Answer::Body(status, _)) if same == tag => {
+            Answer::Problem(status, "expected 304, because the ETag matches If-None-Match".into())
+        }
         (_, answer) => answer,
     }
 }
@@ -106,7 +108,7 @@ pub(super) async fn give_up(front: &Front, request: Request<Bytes>, number: u64)
     let patience = Duration::from_millis(number.wrapping_mul(0x9e37_79b9) % GIVEN_UP_MS);
     match tokio::time::timeout(patience, get(front, request, false, &Received::default())).await {
         Ok(answer) => answer,
-        Err(_) => Answer::Ended("the client went away".into()),
+        Err(_) => Answer::Ended("the client disconnected".into()),
     }
 }
 
@@ -132,12 +134,12 @@ pub(super) async fn heed(front: &Front, key: &Key, number: u64) -> Answer {
         tokio::time::sleep(last).await;
         if let Some(more) = refused(wanted).await {
             let why =
-                format!("refused although the client waited for {last:?} as it was told, and now for {more:?} more");
+                format!("the client waited for the Retry-After of {last:?}, but was told to wait another {more:?}");
             return Answer::Problem(StatusCode::TOO_MANY_REQUESTS, why);
         }
-        return Answer::Ended("it waited as it was told".into());
+        return Answer::Ended("accepted after waiting for Retry-After".into());
     }
-    Answer::Ended("never refused".into())
+    Answer::Ended("never rate-limited".into())
 }
 
 /// Says that the upstream has new data of `key`.
@@ -247,5 +249,5 @@ async fn read<B: Body<Data = Bytes, Error = hyper::Error>>(response: Response<B>
 
 fn problem_of(status: StatusCode, body: &[u8]) -> Answer {
     let document: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    Answer::Problem(status, document["detail"].as_str().unwrap_or("without a detail").to_owned())
+    Answer::Problem(status, document["detail"].as_str().unwrap_or("no error detail").to_owned())
 }

@@ -1,4 +1,4 @@
-//! What a run is given, and what it returns.
+//! The options and the outcome of a run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,53 +15,53 @@ use crate::{
     trace::Keep,
 };
 
-/// What to run.
+/// The options of a run.
 #[derive(Clone)]
 pub struct Options {
-    /// Everything that is not in the script follows from it.
+    /// The seed for all random choices that the script leaves open.
     pub seed: u64,
     /// The script.
     pub script: Arc<Script>,
     /// What to keep of the trace.
     pub keep: Keep,
-    /// What a user's program adds.
+    /// Custom additions from the program under test.
     pub own: Own,
-    /// Whether to count what moves and how long repairs take.
+    /// Whether to measure data transfers and repair times.
     pub report: bool,
-    /// Lets the operating system decide something, to test that it is noticed.
+    /// Injects nondeterminism from the operating system, to test that it is detected.
     pub leak: bool,
-    /// The moment from which on chance decides anew.
+    /// The point at which the run is reseeded.
     pub anew: Option<Anew>,
-    /// Makes a violation of liveness tell when its check held last.
+    /// Makes a liveness violation report when its check last passed.
     pub watch: Option<Watch>,
-    /// Whether to keep the decisions of the nodes, in place of logging them.
+    /// Whether to collect the nodes' decisions instead of logging them.
     pub decisions: bool,
     /// The situations of earlier runs, if this one is to branch at rare ones. The script must not be scaled.
     pub coverage: Option<Arc<Mutex<Coverage>>>,
 }
 
-/// From this moment on, the script plans nothing more, and chance follows from another seed.
+/// A point after which a run uses a different seed and starts no more scripted events.
 #[derive(Debug, Clone, Copy)]
 pub struct Anew {
-    /// The moment.
+    /// The virtual time.
     pub at: Duration,
-    /// The seed.
+    /// The new seed.
     pub seed: u64,
-    /// Whether the faults that have begun end at this moment, instead of when they were to.
+    /// Whether active faults end at this time instead of at their scheduled time.
     pub heals: bool,
 }
 
-/// Follows the checks of liveness through a whole run.
+/// Tracks the liveness checks throughout a run.
 #[derive(Debug, Clone, Default)]
 pub struct Watch {
-    /// The only key that counts, if there is one.
+    /// Restricts the checks to this key, if set.
     pub(super) key: Option<String>,
-    /// When each check held last.
+    /// The time at which each check last passed.
     pub(super) held: BTreeMap<usize, Duration>,
 }
 
 impl Options {
-    /// A run of this script.
+    /// Creates the options for a run of this script.
     #[must_use]
     pub fn new(seed: u64, script: impl Into<Arc<Script>>) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl Options {
         }
     }
 
-    /// The run that the command line makes of this seed: mostly five machines for a minute.
+    /// Creates the options that the command line uses for this seed: usually five machines for a minute.
     #[must_use]
     pub fn random(seed: u64) -> Self {
         if let Some(app) = script::BuiltinApp::of_seed(seed) {
@@ -89,7 +89,7 @@ impl Options {
     }
 }
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
     /// Its seed.
@@ -98,7 +98,7 @@ pub struct Outcome {
     pub scenario: String,
     /// The property that did not hold, if there is one.
     pub violation: Option<Violation>,
-    /// Hash of everything that happened.
+    /// The hash of the trace.
     pub hash: u64,
     /// The events, if they were kept.
     pub events: Vec<Event>,
@@ -110,19 +110,19 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, u64>,
     /// The probes that fired.
     pub probes: Probes,
-    /// The own conditions that were true at some time.
+    /// The custom conditions that were true at least once.
     pub reached: BTreeSet<String>,
     /// The results of requests.
     pub requests: requests::Counts,
     /// The counts of updates.
     pub updates: oracle::Counts,
-    /// The fates of datagrams.
+    /// The datagram delivery counts.
     pub datagrams: fabric::Counts,
-    /// What moved and how long it took, if that was requested.
+    /// Data transfers and repair times, if requested.
     pub report: Option<Report>,
-    /// What machines and keys were like, if the events were kept.
+    /// The states of machines and keys over time, if the events were kept.
     pub states: Vec<Change>,
-    /// What clients wrote and read.
+    /// The history of client reads and writes.
     pub history: Vec<Operation>,
     /// What happened until the end of the script, before everything is healed; `None` if the run ended earlier.
     pub costs: Option<Costs>,
@@ -133,7 +133,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The line that describes a run: `seed S scenario X: ok|VIOLATION ... virtual T wall T trace
+    /// Formats the summary line: `seed S scenario X: ok|VIOLATION ... virtual T wall T trace
     /// HASH`.
     #[must_use]
     pub fn line(&self) -> String {

@@ -31,7 +31,7 @@ impl Own {
     /// One that always has to hold does not.
     pub(super) fn look(&self, seen: &Snapshot, reached: &mut BTreeSet<String>) -> Result<(), Violation> {
         if let Some((name, _)) = self.always.iter().find(|(_, holds)| !holds(seen)) {
-            return Err(Violation::own(format!("{name}: this does not hold")));
+            return Err(Violation::own(format!("{name}: invariant violated")));
         }
         for (name, is_reached) in &self.sometimes {
             if !reached.contains(name) && is_reached(seen) {

@@ -25,7 +25,7 @@ impl Run {
         }
         match self.requests.under_way() {
             0 => Ok(()),
-            left => Err(Violation::liveness(14, format!("{left} requests have not ended"))),
+            left => Err(Violation::liveness(14, format!("{left} requests are still pending"))),
         }
     }
 
@@ -78,7 +78,7 @@ impl Run {
             }
             let asked = self.requests.counts.asked - before.asked;
             if asked < machines.len() as u64 {
-                return Err(Violation::liveness(14, format!("only {asked} of {core:?} take requests")));
+                return Err(Violation::liveness(14, format!("only {asked} of {core:?} accept requests")));
             }
             self.requests.expect_all(l14_new_requests::check);
             self.finish_requests()?;
@@ -123,24 +123,24 @@ impl Run {
         };
         let removed = self.cluster.machines.iter().filter(is_removed).count() as u64;
         for (property, what, count, fewest) in [
-            (7, "only copies given up", updates.evicted, expect.given_up_min),
+            (7, "last copies evicted", updates.evicted, expect.given_up_min),
             (12, "removed members", removed, expect.removed_min),
         ] {
             if let Some(fewest) = fewest.filter(|fewest| count < *fewest) {
                 return Err(
-                    Violation::safety(property, format!("{count} {what}, expected {fewest} at least")).belated()
+                    Violation::safety(property, format!("{count} {what}, expected at least {fewest}")).belated()
                 );
             }
         }
         let counts = [
-            (9, "requests that failed", self.requests.counts.failed, expect.failed_max),
+            (9, "failed requests", self.requests.counts.failed, expect.failed_max),
             (6, "requests to the upstream", updates.fetches, expect.fetches_max),
             (13, "copies from node to node", updates.copies, expect.copies_max),
         ];
         let mut broken = counts.iter().filter(|(.., count, most)| most.is_some_and(|most| *count > most)).peekable();
         let Some((property, ..)) = broken.peek().copied() else { return Ok(()) };
         let detail = |(_, what, count, most): &(u8, &str, u64, Option<u64>)| {
-            format!("{count} {what}, expected {} at most", most.unwrap_or_default())
+            format!("{count} {what}, expected at most {}", most.unwrap_or_default())
         };
         Err(Violation::safety(*property, broken.map(detail).collect::<Vec<_>>().join("; ")).belated())
     }

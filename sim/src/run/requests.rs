@@ -245,7 +245,8 @@ impl Requests {
             let kept = core.nodes.contains(name) && cluster.oracle.truth().has_kept(*machine, key, *at);
             let counts = kept && !self.is_misordered(cluster, key);
             if let Some(has) = cluster.data.version_at(*machine, key).filter(|has| counts && has < version) {
-                let detail = format!("{name} has version {has} of {key}, and had version {version} after an update");
+                let detail =
+                    format!("{name} has version {has} of {key}, but had version {version} after an earlier update");
                 return Err(Violation::liveness(20, detail));
             }
         }

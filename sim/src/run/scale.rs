@@ -143,7 +143,7 @@ impl<P: Fn(Progress)> Measuring<P> {
             if took >= PATIENCE {
                 return Err(Violation::liveness(
                     12,
-                    format!("{step}: fewer than {nodes} nodes know it after {took:?}"),
+                    format!("{step}: seen by fewer than {nodes} nodes after {took:?}"),
                 ));
             }
             self.pass(step, interval)?;

@@ -1,4 +1,4 @@
-//! What a script breaks, and for how long.
+//! The faults that a script can inject.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 use super::Name;
 use crate::model::{Left, Link, Moment};
 
-/// A fault, from a moment on, for a time.
+/// A fault with its start time and duration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
-    /// When it begins.
+    /// The start time.
     #[serde(with = "humantime_serde")]
     pub at: Duration,
-    /// How long it lasts; without it, until the script ends. If it then takes machines out of the cluster, it is for good, and
-    /// they are not part of the [core](super::Script::core) that has to recover.
+    /// The duration; by default, until the script ends. Without a duration, a fault that takes machines out of the cluster is
+    /// permanent, and they are not part of the [core](super::Script::core) that has to recover.
     #[serde(with = "humantime_serde", default, rename = "for", skip_serializing_if = "Option::is_none")]
     pub lasts: Option<Duration>,
-    /// What.
+    /// The kind of fault.
     #[serde(flatten)]
     pub kind: FaultKind,
 }
@@ -26,84 +26,84 @@ pub struct Fault {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum FaultKind {
-    /// The machines lose their power at the same moment, and get it back at the end.
+    /// The machines lose power simultaneously, and restart when the fault ends.
     Crash {
-        /// Which.
+        /// The affected machines.
         nodes: Vec<Name>,
         /// What is left on their disks.
         #[serde(default)]
         disk: Left,
     },
-    /// The machine loses its power when its node is next at a certain moment, and gets it back at the end.
+    /// The machine loses power when its node next reaches a given crash point, and restarts when the fault ends.
     CrashBetween {
-        /// Which.
+        /// The affected machine.
         node: Name,
-        /// The moment.
+        /// The crash point.
         after: Moment,
         /// What is left on its disk.
         #[serde(default)]
         disk: Left,
     },
-    /// The nodes leave for a while and stop, and start again at the end.
+    /// The nodes shut down gracefully, and restart when the fault ends.
     Leave {
-        /// Which.
+        /// The affected machines.
         nodes: Vec<Name>,
     },
-    /// The nodes hand over keys that only they hold, then leave and stop, and start again at the
-    /// end.
+    /// The nodes hand off keys that only they hold, then leave and stop. They restart when the
+    /// fault ends.
     Drain {
-        /// Which.
+        /// The affected machines.
         nodes: Vec<Name>,
     },
-    /// All nodes are stopped and started one after the other, each when the one before serves
-    /// again. Ends by itself.
+    /// A rolling restart: each node restarts once the previous one is serving
+    /// again. Ends after the last node.
     Roll {
-        /// In this order.
+        /// The nodes, in restart order.
         nodes: Vec<Name>,
-        /// From now on, nodes start with this setting instead of the one that they had.
+        /// The new replica count for nodes that start from now on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replicas: Option<usize>,
         /// From now on, these nodes start with this weight.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         weight: Option<u32>,
     },
-    /// Machines that had no power so far get it. Ends at once.
+    /// Machines start for the first time. Ends at once.
     Join {
-        /// Which.
+        /// The affected machines.
         nodes: Vec<Name>,
     },
-    /// The process stands still without noticing it (a stopped process, a migrated virtual
+    /// The process is suspended without noticing it (a stopped process, a migrated virtual
     /// machine).
     Pause {
-        /// Whose.
+        /// The affected machine.
         node: Name,
     },
-    /// The process runs only now and then.
+    /// The process runs only at intervals.
     Slow {
-        /// Whose.
+        /// The affected machine.
         node: Name,
-        /// The time between two moments at which it runs.
+        /// The interval at which it runs.
         #[serde(with = "humantime_serde")]
         every: Duration,
     },
     /// An actor of the node panics. Ends at once.
     Panic {
-        /// Whose.
+        /// The affected machine.
         node: Name,
-        /// Which.
+        /// The actor that panics.
         actor: Actor,
     },
     /// An actor of the node panics when it gets its next request, which is lost. If it gets none, it
     /// panics at the end.
     LoseRequest {
-        /// Whose.
+        /// The affected machine.
         node: Name,
-        /// Which.
+        /// The actor that panics.
         actor: Actor,
     },
-    /// A gone node is removed from the list of members, at some other node. Ends at once.
+    /// Another node removes a departed node from the member list. Ends at once.
     Remove {
-        /// Which.
+        /// The node to remove.
         node: Name,
     },
     /// No datagram passes between the two groups.
@@ -112,21 +112,21 @@ pub enum FaultKind {
         from: Vec<Name>,
         /// The other group. Partitions that are not transitive leave some machine out of both.
         to: Vec<Name>,
-        /// Only in this direction, not back.
+        /// Drops only datagrams from the first group to the second.
         #[serde(default)]
         one_way: bool,
     },
-    /// A cut that comes and goes.
+    /// The link between two groups goes down and up repeatedly.
     Flap {
         /// One group.
         from: Vec<Name>,
-        /// The other.
+        /// The other group.
         to: Vec<Name>,
-        /// How long it is cut, and then not cut, in turn.
+        /// The duration of each down phase and each up phase.
         #[serde(with = "humantime_serde")]
         every: Duration,
     },
-    /// Links are worse than usual.
+    /// Network links are degraded.
     #[serde(rename = "weather")]
     DegradedLinks {
         /// Links from these machines; empty for all.
@@ -135,122 +135,122 @@ pub enum FaultKind {
         /// Links to these machines; empty for all.
         #[serde(default)]
         to: Vec<Name>,
-        /// What is added.
+        /// The added latency, loss and other impairments.
         link: Link,
     },
-    /// The wall clock jumps, and back at the end.
+    /// The wall clock jumps, and jumps back when the fault ends.
     Clock {
-        /// Whose.
+        /// The affected machine.
         node: Name,
-        /// Forward, or back if negative, in milliseconds.
+        /// The offset in milliseconds. A negative offset sets the clock back.
         jump_ms: i64,
     },
     /// The disk is full.
     DiskFull {
-        /// Of which machine.
+        /// The affected machine.
         node: Name,
     },
     /// The disk is slow.
     DiskSlow {
-        /// Of which machine.
+        /// The affected machine.
         node: Name,
-        /// The additional time of one write.
+        /// The added latency per write.
         #[serde(with = "humantime_serde")]
         delay: Duration,
     },
-    /// Writes to the disk fail, and reads of longer values break off.
+    /// Writes to the disk fail, and reads of longer values fail partway.
     DiskFails {
-        /// Of which machine.
+        /// The affected machine.
         node: Name,
     },
-    /// The node begins no answer to a client, and works otherwise. Only the built-in data has this fault.
+    /// Client reads hang before the response starts, but the node otherwise works. Applies only to the built-in data.
     ReadsHang {
-        /// Of which machine.
+        /// The affected machine.
         node: Name,
     },
     /// Keys vanish from the disk without the node's knowledge. Ends at once.
     Vanish {
-        /// From which machine.
+        /// The affected machine.
         node: Name,
-        /// Which.
+        /// The affected keys.
         keys: Vec<String>,
     },
-    /// The disk damages keys without an error. Ends at once.
+    /// The disk silently corrupts keys. Ends at once.
     Rot {
-        /// Of which machine.
+        /// The affected machine.
         node: Name,
-        /// Which.
+        /// The affected keys.
         keys: Vec<String>,
-        /// In which way.
+        /// The kind of corruption.
         #[serde(default)]
         how: Damage,
     },
-    /// Keys appear on the disk without the node's knowledge until it starts again. Ends at once.
+    /// Keys appear on the disk, unknown to the node until it restarts. Ends at once.
     Appear {
-        /// On which machine.
+        /// The affected machine.
         node: Name,
-        /// Which.
+        /// The affected keys.
         keys: Vec<String>,
     },
-    /// The upstream is slow.
+    /// The origin is slow.
     UpstreamSlow {
-        /// The additional time.
+        /// The added latency.
         #[serde(with = "humantime_serde")]
         delay: Duration,
     },
-    /// The upstream cannot be reached.
+    /// The origin is unreachable.
     UpstreamDown {},
-    /// Requests to the upstream for these keys get no answer.
+    /// Requests to the origin for these keys hang.
     UpstreamHangs {
-        /// Which.
+        /// The affected keys.
         keys: Vec<String>,
     },
-    /// The upstream refuses requests for these keys, and says when it wants to be asked again.
+    /// The origin rate-limits requests for these keys, and gives a retry delay.
     UpstreamLimits {
-        /// Which.
+        /// The affected keys.
         keys: Vec<String>,
-        /// After which time.
+        /// The retry delay.
         #[serde(with = "humantime_serde")]
         after: Duration,
     },
-    /// The upstream denies that it has these keys.
+    /// The origin returns not found for these keys.
     UpstreamLacks {
-        /// Which.
+        /// The affected keys.
         keys: Vec<String>,
     },
-    /// The upstream has new values. Ends at once.
+    /// The origin publishes new values. Ends at once.
     Change {
         /// The keys with new values.
         keys: Vec<String>,
     },
-    /// Members of etcd lose their power. Without most of them, nodes can change nothing in it.
+    /// Members of etcd lose power. Without a quorum, writes to etcd fail.
     EtcdDown {
-        /// Which: `e1` to `e3`.
+        /// The affected members: `e1` to `e3`.
         members: Vec<Name>,
     },
-    /// Etcd's quota is used up: it takes no writes.
+    /// Etcd exceeds its storage quota and rejects writes.
     EtcdFull {},
-    /// Etcd loses everything, and begins anew. Ends at once.
+    /// Etcd loses all data and restarts empty. Ends at once.
     EtcdLost {},
     /// A machine from outside the cluster tries to join and sends random bytes.
     Stranger {
         /// The name that it uses, which may be that of a member.
         name: Name,
-        /// Whether it has a certificate at all, if only of another cluster.
+        /// Whether it presents a certificate, which is from another cluster.
         certificate: bool,
     },
 }
 
-/// What a disk does to data without an error.
+/// A kind of silent data corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Damage {
     /// A bit is flipped.
     #[default]
     Flipped,
-    /// The last write went nowhere: what was there before is there again.
+    /// The last write is lost, so the previous data remains.
     Lost,
-    /// A write of another key went here.
+    /// A write for another key overwrites this one.
     Misplaced,
 }
 
@@ -276,13 +276,13 @@ impl FaultKind {
         self.name()
     }
 
-    /// Nothing that `node` sends reaches the other `machines`. Unless `one_way`, it gets nothing either.
+    /// Drops all traffic from `node` to the other `machines`, and also the reverse unless `one_way` is set.
     pub(super) fn cut_off(node: &Name, mut machines: Vec<Name>, one_way: bool) -> Self {
         machines.retain(|other| other != node);
         Self::Cut { from: vec![node.clone()], to: machines, one_way }
     }
 
-    /// Its kind, as in a script.
+    /// Returns the name of this kind of fault.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -357,7 +357,7 @@ impl FaultKind {
         }
     }
 
-    /// The machines that suffer from it: of a cut, the first group.
+    /// Returns the machines that the fault impairs. For a cut, these are the first group.
     #[must_use]
     pub fn victims(&self) -> Vec<&Name> {
         match self {

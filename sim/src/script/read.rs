@@ -133,35 +133,40 @@ impl Script {
         let refuse = |field: &str, reason: String| Err(ScriptError::new(field, format!("{field}: {reason}")));
         let Cluster { nodes, clients, later, etcd, upgrade, .. } = self.cluster;
         if nodes == 0 || later >= nodes || nodes + clients > MACHINES_MAX {
-            let reason = format!("1 to {MACHINES_MAX} machines, one of them a node with power from the beginning");
+            let reason = format!("must have 1 to {MACHINES_MAX} machines, including a node that runs from the start");
             return refuse("cluster", reason);
         }
         if upgrade && clients > 0 {
-            return refuse("cluster.upgrade", "machines that only consume need this version everywhere".into());
+            return refuse(
+                "cluster.upgrade",
+                "cannot be combined with cluster.clients, because observers need the current version on all nodes"
+                    .into(),
+            );
         }
         if self.node.zone.is_some() {
             return refuse("node.zone", "use cluster.zones instead".into());
         }
         if self.lasts > LASTS_MAX {
-            return refuse("lasts", "at most seven days".into());
+            return refuse("lasts", "must be at most seven days".into());
         }
         if self.data.keys == 0 || self.data.keys > KEYS_MAX {
-            return refuse("data.keys", format!("1 to {KEYS_MAX}"));
+            return refuse("data.keys", format!("must be between 1 and {KEYS_MAX}"));
         }
         if self.data.scale == 0 {
-            return refuse("data.scale", "1 at least".into());
+            return refuse("data.scale", "must be at least 1".into());
         }
         if !(1..=VALUE_BYTES_MAX.saturating_mul(self.data.scale)).contains(&(self.data.value_bytes_max as u64)) {
-            return refuse("data.value_bytes_max", "1 byte to 64 MiB, times data.scale".into());
+            return refuse("data.value_bytes_max", "must be between 1 byte and 64 MiB times data.scale".into());
         }
         if self.network.latency < Duration::from_millis(1) {
-            return refuse("network.latency", "1ms at least, the resolution of time here".into());
+            return refuse("network.latency", "must be at least 1ms, the resolution of the simulated clock".into());
         }
         if let Some(traffic) = self.traffic {
             let Traffic { per_second, skew, herds, slow, updates, intents, http } = traffic;
             let shares = [herds, slow, updates, intents, http].iter().all(|share| (0.0..=1.0).contains(share));
             if !(0.001..=100_000.0).contains(&per_second) || !(0.0..=10.0).contains(&skew) || !shares {
-                let reason = "per_second 0.001 to 100000, skew 0 to 10, herds, slow, updates, intents and http 0 to 1";
+                let reason = "per_second must be 0.001 to 100000; skew must be 0 to 10; herds, slow, updates, \
+                     intents and http must be 0 to 1";
                 return refuse("traffic", reason.into());
             }
         }
@@ -183,7 +188,10 @@ impl Script {
             return Err(ScriptError::new(format!("request.{number}"), reason).about(&request.node));
         }
         if self.core().is_empty() {
-            return refuse("fault", "no machine is left for the core: some have to be healthy in the end".into());
+            return refuse(
+                "fault",
+                "permanent faults leave no healthy core of machines; limit a fault's duration with `for`".into(),
+            );
         }
         Ok(())
     }
@@ -203,7 +211,7 @@ fn check_fault(number: usize, fault: &Fault, machines: &BTreeSet<Name>, etcd: &[
         return refuse(name, format!("there is no machine {name}"));
     }
     if let Some(key) = fault.kind.keys().iter().find(|key| Key::new(key.as_str()).is_err()) {
-        return refuse(key, format!("`{key}` cannot be a key"));
+        return refuse(key, format!("`{key}` is not a valid key"));
     }
     match &fault.kind {
         FaultKind::EtcdDown { .. } | FaultKind::EtcdFull {} | FaultKind::EtcdLost {} if etcd.is_empty() => {
@@ -215,10 +223,10 @@ fn check_fault(number: usize, fault: &Fault, machines: &BTreeSet<Name>, etcd: &[
         },
         FaultKind::DegradedLinks { link, .. } => link.check().or_else(|reason| refuse("", reason)),
         FaultKind::Slow { every, .. } | FaultKind::Flap { every, .. } if every.is_zero() => {
-            refuse("", "every: 1ms at least".into())
+            refuse("", "every: must be at least 1ms".into())
         }
         FaultKind::Stranger { name, .. } if NodeName::new(name.as_str()).is_err() => {
-            refuse(name, format!("`{name}` cannot be the name of a node"))
+            refuse(name, format!("`{name}` is not a valid node name"))
         }
         _ => Ok(()),
     }

@@ -90,10 +90,10 @@ impl Recording {
         let read = |(at, line)| serde_json::from_str(line).map_err(|error| format!("line {}: {error}", at + 1));
         let mut lines = whole.lines().enumerate().map(read).collect::<Result<Vec<Recorded>, _>>()?.into_iter();
         let Some(Recorded::Began { nodes, keys: held, settings }) = lines.next() else {
-            return Err("the first line does not tell how the recording began".into());
+            return Err("the first line is not a recording header".into());
         };
         if nodes.is_empty() {
-            return Err("there was no node that keeps keys".into());
+            return Err("the recording has no node that stores keys".into());
         }
         let lines: Vec<Recorded> = lines.collect();
         let ended_ms = lines.iter().map(at_ms).max().unwrap_or_default();
@@ -130,7 +130,10 @@ impl Recording {
     pub fn script(&self, what_if: &WhatIf) -> Result<Script, ScriptError> {
         if let Some(unknown) = what_if.without.iter().find(|name| !self.nodes.contains(name)) {
             let known: Vec<&str> = self.nodes.iter().map(NodeName::as_str).collect();
-            return Err(ScriptError::new("", format!("there was no node {unknown}, only {}", known.join(", "))));
+            return Err(ScriptError::new(
+                "",
+                format!("the recording has no node {unknown}, only {}", known.join(", ")),
+            ));
         }
         let machines = Machines::of(self, what_if);
         let (keys, data) = self.data();
@@ -150,7 +153,7 @@ impl Recording {
         faults.extend(self.refreshes().iter().map(changed));
         let mut script = Script {
             name: self.name.clone(),
-            about: "What a cluster did.".into(),
+            about: "A replay of a recording from a real cluster.".into(),
             lasts: at(self.ended_ms) + REST,
             cluster: Cluster { nodes: machines.count, later: machines.joined.len(), ..Cluster::default() },
             node: self.node.clone(),

@@ -167,7 +167,7 @@ impl Data for Mirrors {
                 Answer::Problem(StatusCode::NOT_FOUND, reason)
             }
             Some(Content::Failure(reason)) => Answer::BrokenOff(reason),
-            None if wire::is_listing(&body) => Answer::BrokenOff("HEAD leads nowhere".into()),
+            None if wire::is_listing(&body) => Answer::BrokenOff("HEAD does not resolve to a commit".into()),
             None => Answer::Body(StatusCode::OK, body),
         }
     }

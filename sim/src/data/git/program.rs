@@ -104,7 +104,7 @@ impl StandIn {
             ["ls-remote", url, ..] => self.theirs(url, job).await.map(|references| listed(&references))?,
             ["config", ..] => Vec::new(),
             ["pack-objects", _] => self.pack_objects(folder, command, input).await?,
-            _ => return Err(format!("fatal: {command:?} has no stand-in\n")),
+            _ => return Err(format!("fatal: the simulated git does not support {command:?}\n")),
         };
         Ok(stdout)
     }
@@ -150,7 +150,7 @@ impl StandIn {
                 Some(Content::Failure(reason)) => return Err(format!("fatal: remote error: {reason}\n")),
                 _ => return Err("fatal: early EOF\n".to_owned()),
             },
-            Source::Local(_) => return Err(format!("fatal: '{url}' is not a remote of this stand-in\n")),
+            Source::Local(_) => return Err(format!("fatal: the simulated git does not support the remote '{url}'\n")),
         };
         let id = id_of(&value);
         let known = id.clone();
