@@ -79,6 +79,17 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
         false
     }
 
+    /// Returns whether to use only the protocol and the capabilities of the previous release. For testing rolling upgrades.
+    fn is_previous_release(&self) -> bool {
+        false
+    }
+
+    /// Returns a future that delays a reply of an actor of this type. For simulators, which inject faults there.
+    fn before_reply(&self, actor: &'static str) -> Option<BoxFuture<'static, ()>> {
+        let _ = actor;
+        None
+    }
+
     /// Returns whether the calling code runs on this machine. In a simulator, many machines share a process, and a
     /// [`Cache`](crate::Cache) must not use the node of another one.
     fn is_current(&self) -> bool {

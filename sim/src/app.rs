@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::Write,
     num::NonZero,
     sync::{Arc, Mutex},
     thread,
@@ -22,6 +21,10 @@ use crate::{
     },
     trace::Keep,
 };
+
+/// How often the first seed may run until two consecutive runs are the same. A lazy static that builds a hash map or draws a random
+/// number changes the run that initializes it, and the next run may then reach another one.
+const REPETITIONS_MAX: usize = 4;
 
 /// An application in the simulator. See the [guide](crate::guide).
 #[derive(Clone)]
@@ -43,6 +46,18 @@ impl App {
     /// Fills the database before the first machine starts, with [`Store::preload`].
     pub fn prepare(mut self, prepare: impl Fn(&Store) + Send + Sync + 'static) -> Self {
         self.application.preparations.push(Arc::new(prepare));
+        self
+    }
+
+    /// Adds an outside service, such as a payment API or an SQL database. `create` makes its state once for each run, and machines call
+    /// it through [`Env::service`].
+    ///
+    /// # Panics
+    /// The name is taken.
+    pub fn service<S: Send + 'static>(mut self, name: &str, create: impl Fn() -> S + Send + Sync + 'static) -> Self {
+        let earlier =
+            self.application.services.insert(name.to_owned(), Arc::new(move || Arc::new(Mutex::new(create()))));
+        assert!(earlier.is_none(), "there is already a service {name:?}");
         self
     }
 
@@ -73,11 +88,14 @@ impl App {
     }
 
     /// Starts each run with the set-up and the workloads of `old`, and replaces them in a rolling restart. If `old` has no workload,
-    /// its machines run those of this version. Its preparations, final checks and situations are added to this version's.
+    /// its machines run those of this version. Its services, preparations, final checks and situations are added to this version's.
     pub fn upgrade_from(mut self, old: Self) -> Self {
         self.application.previous = Some(old.application.current);
         self.application.preparations.extend(old.application.preparations);
         self.application.final_checks.extend(old.application.final_checks);
+        for (name, create) in old.application.services {
+            self.application.services.entry(name).or_insert(create);
+        }
         self.situations.extend(old.situations);
         self.shape.has_upgrade = true;
         self
@@ -93,7 +111,8 @@ impl App {
         self
     }
 
-    /// Sets for how long workloads and faults run; default 45 simulated seconds.
+    /// Sets for how long workloads and faults run; default 45 simulated seconds. With [`Faults::All`], a run may end up to a
+    /// sixth earlier, right after a fault.
     ///
     /// # Panics
     /// It is less than ten seconds.
@@ -118,42 +137,52 @@ impl App {
         run_with(&self.options(seed), Some(&self.application()))
     }
 
-    /// Runs the seeds on all cores, and the first one twice. The variable `DATAD_SIM_SEED` replaces them with one seed.
+    /// Runs the seeds on all cores, and the first one twice. The variable `DATAD_SIM_SEED` replaces them with one seed. If all pass,
+    /// it prints one line with the injected faults.
     ///
     /// # Panics
-    /// A run fails, the two runs of the first seed differ, or no seed reaches a [situation](App::must_reach).
+    /// A run fails, the first seed does not repeat, or no seed reaches a [situation](App::must_reach).
     #[track_caller]
     pub fn sweep(&self, seeds: impl IntoIterator<Item = u64, IntoIter: Send>) {
-        if let Some(seed) = explain::chosen_seed() {
-            self.run_twice(seed);
-            return;
-        }
         let mut seeds = seeds.into_iter();
-        let mut reached = self.run_twice(seeds.next().expect("a sweep needs at least one seed")).reached;
-        for outcome in self.run_until_failure(&mut seeds).into_values() {
-            self.assert_passed(&outcome);
-            reached.extend(outcome.reached);
+        let chosen = explain::chosen_seed();
+        let (first, runs) =
+            self.run_repeatedly(chosen.or_else(|| seeds.next()).expect("a sweep needs at least one seed"));
+        let mut outcomes = vec![first];
+        if chosen.is_none() {
+            for outcome in self.run_until_failure(&mut seeds).into_values() {
+                self.assert_passed(&outcome);
+                outcomes.push(outcome);
+            }
+            let is_reached = |situation: &String| outcomes.iter().any(|outcome| outcome.reached.contains(situation));
+            let missed: Vec<&String> = self.situations.iter().filter(|situation| !is_reached(situation)).collect();
+            assert!(missed.is_empty(), "no seed has reached {missed:?}; run more seeds, or change the workload");
         }
-        let missed: Vec<&String> = self.situations.difference(&reached).collect();
-        assert!(missed.is_empty(), "no seed has reached {missed:?}; run more seeds, or change the workload");
+        let remark = if runs > 2 { explain::INITIALIZED } else { "" };
+        explain::print(&format!("{}{remark}", explain::success(&outcomes)));
     }
 
-    /// Asserts that a seed passes, and that a second run is the same.
+    /// Asserts that a seed passes and repeats. Returns its outcome, and how often it has run.
     #[track_caller]
-    fn run_twice(&self, seed: u64) -> Outcome {
+    fn run_repeatedly(&self, seed: u64) -> (Outcome, usize) {
         let options = Options { keep: Keep::All, ..self.options(seed) };
-        let first = run_with(&options, Some(&self.application()));
-        self.assert_passed(&first);
-        if !entropy::is_supported() {
-            // The test harness would hide `eprintln!`.
-            let _ = writeln!(std::io::stderr(), "{}", explain::UNSUPPORTED);
-            return first;
+        let mut previous = run_with(&options, Some(&self.application()));
+        self.assert_passed(&previous);
+        let mut runs = 1;
+        while entropy::is_supported() {
+            let next = run_with(&options, Some(&self.application()));
+            runs += 1;
+            let Some(difference) = explain::difference(seed, &previous.events, &next.events) else {
+                return (next, runs);
+            };
+            assert!(runs < REPETITIONS_MAX, "{difference}");
+            if let Some(violation) = &next.violation {
+                panic!("seed {seed} passed at first, and then failed: {}\n{difference}", violation.detail);
+            }
+            previous = next;
         }
-        let second = run_with(&options, Some(&self.application()));
-        if let Some(difference) = explain::difference(seed, &first.events, &second.events) {
-            panic!("{difference}");
-        }
-        first
+        explain::print(explain::UNSUPPORTED);
+        (previous, runs)
     }
 
     fn run_until_failure(&self, seeds: &mut (dyn Iterator<Item = u64> + Send)) -> BTreeMap<u64, Outcome> {
@@ -180,7 +209,9 @@ impl App {
     #[track_caller]
     fn assert_passed(&self, outcome: &Outcome) {
         if let Some(violation) = &outcome.violation {
-            let details = explain::failure(self.options(outcome.seed), Some(&self.application()), violation);
+            let mut options = self.options(outcome.seed);
+            options.script = outcome.branched.clone().unwrap_or(options.script);
+            let details = explain::failure(options, Some(&self.application()), violation);
             panic!("seed {} fails after {:.1?}: {}\n{details}", outcome.seed, outcome.virtual_time, violation.detail);
         }
     }

@@ -1,12 +1,12 @@
-//! The messages of a failed test: what failed, what led to it, and how to repeat it.
+//! The messages of a test: what was injected, what failed, what led to it, and how to repeat it.
 
-use std::{env, fs, sync::Arc, thread};
+use std::{collections::BTreeMap, env, fs, io::Write, sync::Arc, thread};
 
 use crate::{
     env::Application,
     machine::entropy,
     model::{Event, Violation, What, first_difference},
-    run::{Options, run_with, smallest::smallest_with},
+    run::{Options, Outcome, TRIGGER, run_with, smallest::smallest_with},
     timeline,
     trace::Keep,
 };
@@ -20,11 +20,42 @@ const EVENTS_SHOWN: usize = 15;
 
 const USUAL_CAUSES: &str = "The usual causes:
   - state that outlives a run, such as a static or a captured Arc; use Env::local or Env::record
+  - a lazy static that only one of the runs has initialized; force it before the sweep
   - threads, including spawn_blocking and tokio::fs
   - real files, sockets or processes
   - an order or a hash that depends on memory addresses, as with ahash and foldhash";
 pub(crate) const UNSUPPORTED: &str = "datad-sim: runs repeat only on Linux for x86-64 and ARM64. Here a failure is real, but its seed may \
     not show it again. Use a container or a virtual machine to debug it.";
+
+pub(crate) const INITIALIZED: &str =
+    ". The first run changed something for later ones; that is fine only for a constant lazy static";
+
+/// Prints a line that the test harness does not hide, unlike one of `eprintln!`.
+pub(crate) fn print(line: &str) {
+    let _ = std::io::stderr().write_all(format!("{line}\n").as_bytes());
+}
+
+/// Describes a sweep that has passed.
+pub(crate) fn success(outcomes: &[Outcome]) -> String {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for (kind, count) in outcomes.iter().flat_map(|outcome| &outcome.faults) {
+        let kind = match kind.split(',').next().unwrap_or(kind) {
+            "weather" => "bad link",
+            "flap" => "flapping link",
+            "roll" => "rolling restart",
+            "clock" => "clock jump",
+            "slow" => "slow process",
+            kind => kind,
+        };
+        *counts.entry(kind).or_default() += count;
+    }
+    let aimed =
+        counts.remove(TRIGGER).map(|count| format!("; {count} of them at a read, write or reply")).unwrap_or_default();
+    let faults: Vec<String> = counts.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+    let faults = if faults.is_empty() { "none".to_owned() } else { faults.join(", ") };
+    let seeds = if outcomes.len() == 1 { "1 seed".to_owned() } else { format!("{} seeds", outcomes.len()) };
+    format!("datad-sim: {} passed {seeds}. Faults: {faults}{aimed}", thread::current().name().unwrap_or("the test"))
+}
 
 /// Returns the seed that the user has chosen.
 pub(crate) fn chosen_seed() -> Option<u64> {
@@ -50,11 +81,13 @@ pub(crate) fn failure(mut options: Options, application: Option<&Application>, v
     let (faults, others): (Vec<&Event>, Vec<&Event>) = outcome
         .events
         .iter()
-        .filter(|event| !matches!(event.what, What::Violation { .. }))
+        .filter(|event| !matches!(event.what, What::Violation { .. } | What::Over { .. }))
         .partition(|event| matches!(event.what, What::Fault { .. }));
     for (title, events) in [("the last faults:", faults), ("the last events:", others)] {
         lines.push(if events.is_empty() { format!("{title} none") } else { title.to_owned() });
-        lines.extend(events[events.len().saturating_sub(EVENTS_SHOWN)..].iter().map(|event| line(event)));
+        lines.extend(
+            events[events.len().saturating_sub(EVENTS_SHOWN)..].iter().map(|event| line(event, &outcome.events)),
+        );
     }
     let test = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
     let stem = format!("{}-{seed}", test.as_deref().unwrap_or("main").replace("::", "-"));
@@ -78,10 +111,13 @@ pub(crate) fn difference(seed: u64, first: &[Event], second: &[Event]) -> Option
     ))
 }
 
-fn line(event: &Event) -> String {
+fn line(event: &Event, all: &[Event]) -> String {
     match &event.what {
-        What::Fault { kind, machines, .. } => {
-            format!("  {:.3}s {kind}: {}", event.at.as_secs_f64(), machines.join(" "))
+        What::Fault { kind: TRIGGER, detail, .. } => format!("  {:.3}s {TRIGGER}: {detail}", event.at.as_secs_f64()),
+        What::Fault { kind, machines, number, .. } => {
+            let end = all.iter().find(|other| other.what == What::Over { number: *number });
+            let until = end.map(|end| format!(", until {:.3}s", end.at.as_secs_f64())).unwrap_or_default();
+            format!("  {:.3}s {kind}: {}{until}", event.at.as_secs_f64(), machines.join(" "))
         }
         _ => format!("  {event}"),
     }

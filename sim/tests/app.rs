@@ -4,6 +4,10 @@
 #[path = "../examples/shop/main.rs"]
 mod example;
 mod readme;
+#[path = "app/surroundings.rs"]
+mod surroundings;
+#[path = "app/verdicts.rs"]
+mod verdicts;
 
 use std::{
     collections::BTreeSet,

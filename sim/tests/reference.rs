@@ -8,10 +8,11 @@ use datad_sim::{Script, script::Traffic};
 use serde::Serialize;
 use syn::{Attribute, Expr, Field, Item, ItemEnum, ItemStruct, Lit, Meta};
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "src/script/mod.rs",
     "src/script/fault.rs",
     "src/script/sickness.rs",
+    "src/script/trigger.rs",
     "src/model/link.rs",
     "src/model/left.rs",
     "src/model/moment.rs",
@@ -151,6 +152,15 @@ fn page() -> String {
     choices(&mut page, types.choice("Moment"));
     page += "\n## `[[sickness]]`\n\nA `node` is sick from `at` a time, `for` a time or until the script ends. `kind` is one of:\n\n";
     choices(&mut page, types.choice("SicknessKind"));
+    let trigger = types.table("Trigger");
+    page += &format!("\n## `[[trigger]]`\n\n{}\n\n", words(&trigger.attrs));
+    for field in &trigger.fields {
+        page += &format!("- `{}`: {}\n", field_name(field), words(&field.attrs));
+    }
+    page += "\nThe events:\n\n";
+    choices(&mut page, types.choice("TriggerPoint"));
+    page += "\nThe faults:\n\n";
+    choices(&mut page, types.choice("TriggerKind"));
     section(&mut page, "`[node]`", types.table("NodeConfig"), &usual.node);
     page += "\n## `[limits]`\n\nSizes and times inside nodes, which no operator sets.\n\n| setting | least | usual |\n| --- | --- | --- |\n";
     let _ = Limits::chosen(|name, least, most| {

@@ -14,6 +14,11 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable,packages}; do
     sweep --seeds "$2" "$kind"
   done
+  for app in cache carts durable; do
+    sweep --seeds "$2" --app "$app" --etcd
+    sweep --seeds "$2" --app "$app" --one-fault
+    sweep --seeds 1..15 --app "$app" --one-fault --etcd
+  done
   sweep --seeds "$2" --guided --check-determinism-every 20
   # That restarts and mass failures copy nothing does not depend on chance.
   for scenario in rolling-restart mass-failure; do

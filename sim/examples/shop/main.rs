@@ -19,7 +19,8 @@ const CUSTOMERS: usize = 6;
 /// What the shop has told its users.
 #[derive(Default, Clone)]
 struct Acknowledged {
-    prices: [u64; PRODUCTS],
+    /// The highest price of each product, and when its request began.
+    prices: [(u64, Duration); PRODUCTS],
     /// The customer of each deposit and order, by its id.
     deposits: BTreeMap<u64, usize>,
     orders: BTreeMap<u64, usize>,
@@ -58,11 +59,11 @@ async fn browse(shop: &Shop, env: &Env) {
     loop {
         env.think(Duration::from_millis(100)).await;
         let product = env.random(0..PRODUCTS);
-        let expected = env.record(|all: &mut Acknowledged| all.prices[product]);
+        let (expected, since) = env.record(|all: &mut Acknowledged| all.prices[product]);
         if let Ok(price) = shop.prices.get(&product).await {
             let price = price.map_or(0, |price| *price);
             assert!(
-                price >= expected || env.was_partitioned(),
+                price >= expected || env.was_partitioned_since(since),
                 "product {product} costs {price}, but was raised to {expected}"
             );
         }
@@ -75,9 +76,10 @@ async fn trade(shop: &Shop, client: &Client, env: &Env) -> anyhow::Result<()> {
     match env.random(0..3) {
         0 => {
             let product = env.random(0..PRODUCTS);
+            let began = env.elapsed();
             let price = shop.raise_price(product).await?;
             env.event(format!("raised product {product} to {price}"));
-            env.record(|all: &mut Acknowledged| all.prices[product] = price.max(all.prices[product]));
+            env.record(|all: &mut Acknowledged| all.prices[product] = (price, began).max(all.prices[product]));
         }
         1 => {
             if shop.deposit(customer, id, 10).await.is_err() {

@@ -16,10 +16,11 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use super::availability;
 use crate::{
     env::{
         Application,
-        Disturbance::{self, Crash, Machine, Network, Pause},
+        Disturbance::{self, Crash, Etcd, Machine, Network, Pause, Split},
         Env, Release, job,
     },
     model::Violation,
@@ -140,9 +141,12 @@ impl<const BRIEF: bool> KeyActor for Cart<BRIEF> {
 
 impl Expected {
     fn of(script: &Script) -> Self {
-        let count = |is: fn(&FaultKind) -> bool| script.faults.iter().filter(|fault| is(&fault.kind)).count();
+        let machines = script.machines();
+        let triggered = script.triggers.iter().filter_map(|trigger| trigger.kind.fault(&machines[0], machines.clone()));
+        let kinds: Vec<FaultKind> = script.faults.iter().map(|fault| fault.kind.clone()).chain(triggered).collect();
+        let count = |is: fn(&FaultKind) -> bool| kinds.iter().filter(|kind| is(kind)).count();
         let crashes = count(|kind| Disturbance::of(kind) == Some(Crash));
-        let splits = count(|kind| matches!(Disturbance::of(kind), Some(Network | Pause)));
+        let splits = count(|kind| matches!(Disturbance::of(kind), Some(Network | Etcd | Pause)));
         let stops =
             count(|kind| matches!(kind, FaultKind::Leave { .. } | FaultKind::Drain { .. } | FaultKind::Roll { .. }));
         let has_short_pause = script.faults.iter().any(|fault| {
@@ -158,6 +162,7 @@ pub(super) fn application(script: &Script) -> Application {
     let expected = Expected::of(script);
     let mut workloads = vec![job(async move |client, env| shop(&client, &env, expected).await); 2];
     match script.seed.unwrap_or(0) % 8 {
+        _ if availability::applies(script) => workloads.push(job(probe)),
         0 => workloads.push(job(async move |client, env| fill_many(&client, &env, expected).await)),
         1 => workloads.push(job(listen)),
         2 | 3 => workloads.push(job(toggle_hosting)),
@@ -184,6 +189,11 @@ async fn shop(client: &Client, env: &Env, expected: Expected) {
     }
 }
 
+async fn probe(client: Client, env: Env) {
+    let call = async || ask(&client, env.random(0..5 * BUSY_CARTS), Request::List).await;
+    availability::probe(&env, "a call to an actor", call).await;
+}
+
 async fn fill_many(client: &Client, env: &Env, expected: Expected) {
     if env.machine() == 0 {
         join_all((0..CROWD).map(|cart| add(client, env, cart, expected))).await;
@@ -196,7 +206,7 @@ async fn add(client: &Client, env: &Env, cart: u32, expected: Expected) {
     let before = env.record(|all: &mut Acknowledged| all.0.get(&cart).cloned().unwrap_or_default());
     let result = ask(client, cart, Request::Add(item, price(item), picture(item))).await;
     let took = env.elapsed() - began;
-    let is_fine = (result.is_ok() && took <= CALL_MAX) || env.had(&[Crash, Network, Pause], Duration::ZERO);
+    let is_fine = (result.is_ok() && took <= CALL_MAX) || env.had(&[Crash, Split], Duration::ZERO);
     env.judge(Violation::unless(is_fine, 49, || format!("a call to cart {cart} took {took:?}: {result:?}")));
     if let Ok(items) = result {
         env.event(format_args!("cart {cart} got item {item} after {} others", items.len()));
@@ -225,7 +235,7 @@ async fn check_items(client: &Client, env: &Env, expected: Expected) {
     let losses = total(env, Client::actor_state_losses);
     // Only a node that outlives a crash can count it.
     let has_witness =
-        !env.had(&[Crash], Duration::ZERO) || !env.had(&[Machine(env.machine()), Network], Duration::ZERO);
+        !env.had(&[Crash], Duration::ZERO) || !env.had(&[Machine(env.machine()), Network, Etcd], Duration::ZERO);
     for ((cart, before), items) in acknowledged.iter().zip(carts) {
         let must_be_whole = expected.finally_whole || (losses == 0 && has_witness);
         env.judge(check_whole(*cart, before, &items.expect("the cluster has healed"), must_be_whole));

@@ -5,17 +5,23 @@ use std::{sync::Arc, time::Duration};
 use datad_gossip::{Client, Durable, DurableError, durable_actors::Context};
 use serde::{Deserialize, Serialize};
 
+use super::availability;
 use crate::{
     env::{
         Application,
-        Disturbance::{Crash, Network, Pause},
-        Env, Release, job,
+        Disturbance::{Crash, Split},
+        Env, FaultClass, Release, job,
     },
     invariants::s50_durable::{Call, End, History},
     model::Violation,
+    script::Script,
 };
 
 const COUNTERS: u8 = 5;
+
+/// The number of calls that are not in the history.
+#[derive(Default)]
+struct Probes(u64);
 
 /// The ids of its increments.
 #[derive(Default, Serialize, Deserialize)]
@@ -46,13 +52,35 @@ impl Durable for Counter {
     }
 }
 
-pub(super) fn application() -> Application {
+pub(super) fn application(script: &Script) -> Application {
     let mut application = Application::new(Release {
         setup: Arc::new(|node, env| node.durable::<Counter>(env.store())),
         workloads: vec![job(call); 2],
     });
     application.final_checks.push(job(check));
+    if availability::applies(script) {
+        application.current.workloads.push(job(probe));
+        application.final_checks.push(job(check_load));
+    }
     application
+}
+
+async fn probe(client: Client, env: Env) {
+    let call = async || {
+        env.record(|probes: &mut Probes| probes.0 += 1);
+        client.durable::<Counter>(&env.random(COUNTERS..40)).ask(Request::Increment(0)).await
+    };
+    availability::probe(&env, "a call to a durable actor", call).await;
+}
+
+async fn check_load(_: Client, env: Env) {
+    let calls =
+        env.record(|history: &mut History| history.calls.len() as u64) + env.record(|probes: &mut Probes| probes.0);
+    let requests = env.connection().requests();
+    // One load and one save.
+    env.judge(Violation::unless(requests <= 2 * calls, 53, || {
+        format!("{calls} calls made {requests} requests to the database")
+    }));
 }
 
 async fn call(client: Client, env: Env) {
@@ -76,8 +104,7 @@ async fn call(client: Client, env: Env) {
             Err(DurableError::NotApplied(_)) => End::NotApplied,
             Err(_) => End::Unknown,
         };
-        let may_fail = env.had(&[Crash, Network, Pause], Duration::ZERO)
-            || env.store().faults_since(Duration::ZERO).next().is_some();
+        let may_fail = env.had(&[Crash, Split], Duration::ZERO) || env.had_since(FaultClass::Database, Duration::ZERO);
         env.judge(Violation::unless(may_fail || matches!(call.end, End::Counted { .. }), 50, || {
             format!("a call failed without a fault: {result:?}")
         }));

@@ -1,20 +1,26 @@
 //! Built-in applications, which use the library as its guide says and check what `docs/guarantees.md` promises.
 
+mod availability;
 mod cache;
 mod carts;
 mod durable;
+pub(crate) mod known;
 mod packages;
 
 use crate::{
-    env::Application,
+    env::{Application, job},
     script::{BuiltinApp, Script},
 };
 
 pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
-    match app {
+    let mut application = match app {
         BuiltinApp::Cache => cache::application(script),
         BuiltinApp::Carts => carts::application(script),
-        BuiltinApp::Durable => durable::application(),
-        BuiltinApp::Packages => packages::application(script),
+        BuiltinApp::Durable => durable::application(script),
+        BuiltinApp::Packages => return packages::application(script),
+    };
+    if availability::applies(script) {
+        application.final_checks.push(job(async |_, env| availability::check_probed(&env)));
     }
+    application
 }

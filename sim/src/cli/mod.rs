@@ -180,6 +180,9 @@ struct What {
     /// Runs a built-in application beside a failing database. Without options that shape the script, every tenth seed does that.
     #[arg(long, conflicts_with_all = ["scenario", "dense", "actors", "power", "git", "files", "zones", "nodes", "minutes", "replicas"])]
     app: Option<BuiltinApp>,
+    /// Gives the application one fault at a time, and checks that it stays available.
+    #[arg(long, requires = "app")]
+    one_fault: bool,
     /// Runs QUIC without TLS, to save time and memory.
     #[arg(long)]
     plaintext: bool,
@@ -208,7 +211,7 @@ impl What {
                 let is_usual = shape == draw::Shape::default() && self.minutes.is_none() && self.replicas.is_none();
                 let may_be_app = shape == draw::Shape::default() && self.replicas.is_none() && !self.zones;
                 match self.app.or(BuiltinApp::of_seed(seed).filter(|_| may_be_app)) {
-                    Some(app) => draw::draw_builtin(app, seed),
+                    Some(app) => draw::draw_builtin_as(app, seed, self.builtin_shape()),
                     None => scenarios::revisited(seed).filter(|_| is_usual).unwrap_or_else(|| draw::draw(seed, &shape)),
                 }
             }
@@ -238,6 +241,13 @@ impl What {
         let lasts = self.lasts().unwrap_or(usual.lasts);
         // Both real providers take the same scripts.
         draw::Shape { nodes, lasts, etcd: self.etcd, git: self.git || self.files, dense: self.dense }
+    }
+
+    fn builtin_shape(&self) -> draw::BuiltinShape {
+        let mut shape = draw::BuiltinShape::default();
+        shape.has_one_fault = self.one_fault;
+        shape.has_etcd = self.etcd;
+        shape
     }
 
     /// What was recorded, if that is the scenario.
@@ -295,6 +305,9 @@ impl What {
         }
         if let Some(app) = self.app {
             command += &format!(" --app {app:?}").to_lowercase();
+        }
+        if self.one_fault {
+            command += " --one-fault";
         }
         if self.power {
             command += " --power";

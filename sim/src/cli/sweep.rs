@@ -176,13 +176,16 @@ fn one(
     let status = if repeats { status(&outcome) } else { NONDETERMINISM };
     let mut sum = sum.lock().expect("nothing panics while it holds this lock");
     let mut ran = Ran::new(&outcome, what.replay(seed), status, twice);
-    if let Some(script) = outcome.branched.as_ref().filter(|_| status != 0) {
+    if let Some(script) = outcome.branched.as_ref().filter(|_| status != 0 && options.script.app.is_none()) {
         match keep(seed, script) {
             Ok(replay) => ran.replay = replay,
             Err(error) => {
                 sum.trouble.get_or_insert(error);
             }
         }
+    }
+    if let Some(failure) = outcome.known_failure() {
+        bar.suspend(|| println!("seed {seed} scenario {}: {failure}", outcome.scenario));
     }
     if status != 0 {
         let more = if repeats { "" } else { " --check-determinism" };

@@ -7,8 +7,11 @@ use tokio::sync::watch;
 
 use crate::{
     data::custom::Place,
-    env::{Application, Env, Surroundings},
-    machine::disk::{Records, SimDisk},
+    env::{Application, Env, Surroundings, Triggers},
+    machine::{
+        disk::{Records, SimDisk},
+        panics,
+    },
     model::{Left, Name},
     script::{FaultKind, Script},
 };
@@ -34,18 +37,27 @@ pub(super) struct Instance {
 }
 
 impl Deployment {
-    pub(crate) fn new(application: Application, surroundings: Surroundings, script: &Script) -> Self {
+    pub(crate) fn new(application: Application, mut surroundings: Surroundings, script: &Script) -> Self {
         let rolls = script.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Roll { .. }));
         let upgrade_at = rolls.map(|fault| fault.at).min().unwrap_or_default();
+        surroundings.services = application.services.iter().map(|(name, create)| (name.clone(), create())).collect();
         for prepare in &application.preparations {
-            prepare(&surroundings.store);
+            prepare(&surroundings.store());
         }
         Self { application, surroundings: Arc::new(surroundings), left: BTreeMap::new(), upgrade_at }
     }
 
+    pub(crate) fn triggers(&self) -> &Triggers {
+        self.surroundings.connection.triggers()
+    }
+
     pub(super) fn env(&mut self, machine: usize, name: Name, disk: &SimDisk) -> Env {
         let left = self.left.remove(&machine).unwrap_or_default();
-        self.surroundings.env(name, Place { machine, left, disk: Records::new(disk), files: disk.files() })
+        Env::new(
+            self.surroundings.clone(),
+            name,
+            Place { machine, left, disk: Records::new(disk), files: disk.files() },
+        )
     }
 
     /// Returns an instance, and the future that launches its node and workloads. The addresses of `config` override the application's.
@@ -68,7 +80,12 @@ impl Deployment {
             // Without a provider, a cache or an actor, a node would be an observer.
             let builder = builder
                 .cache(&Cache::<(), ()>::builder("datad-sim").max_bytes(0).loader(|(), _| async { anyhow::Ok(None) }));
-            let builder = (release.setup)(builder, env.clone()).configure(|own| {
+            let Some(builder) = panics::catch(async { (release.setup)(builder, env.clone()) }).await else {
+                // The run fails at the end of this step.
+                return std::future::pending().await;
+            };
+            panics::install_hook();
+            let builder = builder.configure(|own| {
                 own.listen = config.listen;
                 own.advertise = config.advertise;
                 own.seeds = config.seeds;
@@ -95,7 +112,7 @@ async fn joined(client: Client, has_seeds: bool) {
 impl Instance {
     /// Tells the workloads to end, and returns a future that completes when they have.
     pub(super) fn finish(&self) -> impl Future<Output = ()> + use<> {
-        self.env.stop_workloads();
+        self.env.terminate();
         let working = self.working.clone();
         async move { working.closed().await }
     }

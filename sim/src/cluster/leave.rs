@@ -27,6 +27,7 @@ impl Cluster {
         lost.retain(|(other, key)| !self.data.finds(*other, key));
         let machine = &mut self.machines[number];
         machine.offs += 1;
+        machine.is_deleted = true;
         machine.unwell = now;
         let Some(running) = machine.process.as_mut().filter(|running| running.leaving.is_none()) else { return };
         machine.gone.get_or_insert(now);
@@ -42,7 +43,7 @@ impl Cluster {
         machine.stops_in_calm =
             self.oracle.truth().linked_since.take().is_some_and(|since| !drains && now >= since + CALM);
         let client = node.client();
-        let name = machine.name.clone();
+        let name = machine.node_name.clone();
         let drained = running.drained.clone();
         let finished = running.app.as_ref().map(Instance::finish);
         running.process.spawn(async move {

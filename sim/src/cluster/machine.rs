@@ -27,6 +27,10 @@ pub type Front = mpsc::Sender<(DuplexStream, SocketAddr)>;
 pub struct Machine {
     /// Its name.
     pub name: NodeName,
+    /// The name of its node. It differs once that was replaced, as a pod is.
+    pub(crate) node_name: NodeName,
+    /// Whether a pod would not return from its last stop.
+    pub(super) is_deleted: bool,
     /// Its address.
     pub address: SocketAddr,
     /// Whether it has a provider.
@@ -127,6 +131,16 @@ impl Running {
             served: false,
             has_wrong_address: false,
             held_at_start,
+        }
+    }
+
+    pub(super) fn kill(self) {
+        let Self { process, node, client, reader, app, .. } = self;
+        // The destructors of tasks may use the environment, and create values in it.
+        let env = app.as_ref().map(|app| app.env.clone());
+        process.kill((node, client, reader, app));
+        if let Some(env) = env {
+            env.clear();
         }
     }
 
@@ -245,8 +259,13 @@ impl Machine {
         let leaving = self.process.as_ref().is_some_and(|running| running.leaving.is_some());
         !leaving
             && self.client().is_some_and(|client| {
-                client.view().member(&self.name).is_some_and(|member| member.state == MemberState::Serving)
+                client.view().member(&self.node_name).is_some_and(|member| member.state == MemberState::Serving)
             })
+    }
+
+    pub(crate) fn sees_serving(&self, other: &Self) -> bool {
+        let state = self.client().and_then(|client| Some(client.view().member(&other.node_name)?.state));
+        state == Some(MemberState::Serving)
     }
 
     /// What its node does.

@@ -5,6 +5,7 @@ mod app;
 mod leave;
 mod machine;
 mod observe;
+mod pods;
 mod program;
 mod reader;
 mod start;
@@ -21,18 +22,15 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::sync::watch;
 
 pub(crate) use self::{app::Deployment, leave::HANDOFF, start::CLIENT_PATIENCE};
+use self::{machine::Slot, told::Told};
 pub use self::{
     machine::{Front, Machine},
     program::{Equip, Program, Workload},
     start::{ADMIN_TOKEN, Stranger},
 };
-use self::{
-    machine::{Running, Slot},
-    told::Told,
-};
 use crate::{
     data::Data,
-    machine::{disk::SimDisk, etcd::Etcd, fabric::Fabric, panics, trap::Trap, world::Skew},
+    machine::{disk::SimDisk, etcd::Etcd, fabric::Fabric, panics, process::Process, trap::Trap, world::Skew},
     model::{Clock, Left, Name, Violation, What},
     oracle::Oracle,
     script::{Actor, ETCD_MEMBERS, Script},
@@ -64,7 +62,7 @@ pub struct Cluster {
     client_new_keys: usize,
     /// The number of replicas that clients name in pins.
     pub pin_replicas: Option<usize>,
-    /// Whether some nodes have the version before this one.
+    /// Whether some nodes run the previous release.
     pub upgrade: bool,
     /// Whether clients that demand a version ask for a range.
     pub ranges: bool,
@@ -120,6 +118,8 @@ impl Cluster {
         oracle.truth().has_workload = program.workload.is_some();
         let secret = cluster_key(&mut rng);
         let machine = |(number, (name, disk)): (usize, (Name, SimDisk))| Machine {
+            node_name: NodeName::new(&name).expect("a valid name"),
+            is_deleted: false,
             name: NodeName::new(name).expect("a valid name"),
             address: SocketAddr::new(ip(number), PORT),
             is_node: number < script.cluster.nodes,
@@ -184,6 +184,7 @@ impl Cluster {
     /// There is no such machine; scripts are checked.
     #[must_use]
     pub fn number(&self, name: &str) -> usize {
+        let name = pods::machine_of(name);
         let find = |machine: &Machine| machine.name.as_str() == name;
         self.machines.iter().position(find).expect("a checked script names machines that exist")
     }
@@ -254,9 +255,11 @@ impl Cluster {
         self.machines[number].unwell = now;
         if left == Left::Nothing {
             self.machines[number].disk_lost = Some(now);
+            self.machines[number].is_deleted = true;
             self.oracle.disk_lost(number);
         }
-        self.machines[number].told.ended(left == Left::Kept);
+        let keeps_events = left == Left::Kept && !self.has_pods();
+        self.machines[number].told.ended(keeps_events);
         self.stop(number);
         self.machines[number].disk.crash(left);
         self.data.crash(number, left);
@@ -371,9 +374,24 @@ impl Cluster {
     /// Ends the workload on all machines, and does not begin it again.
     pub fn end_workload(&self) {
         self.is_over.send_replace(true);
+        if let Some(deployment) = &self.deployment {
+            deployment.surroundings.connection.heal();
+        }
         for env in self.machines.iter().filter_map(Machine::env) {
             env.stop_workloads();
         }
+    }
+
+    /// Drops the cluster within a runtime, which the destructors of an application's values may need.
+    pub(crate) fn dismantle(mut self) {
+        for running in self.machines.iter_mut().filter_map(|machine| machine.process.take()) {
+            running.kill();
+        }
+        let process = Process::start("", 0, self.clock.clone(), self.clock.now());
+        if let Some(deployment) = &self.deployment {
+            process.within(|| deployment.surroundings.clear());
+        }
+        process.kill(self);
     }
 
     /// Machines whose node runs, with their numbers.
@@ -393,16 +411,7 @@ impl Cluster {
         self.oracle.crashed(number);
         machine.disk.detach();
         let Some(running) = machine.process.take() else { return };
-        // The handle is dropped first, and inside the runtime: it sends messages to actors that do
-        // not run any more.
-        let Running { process, node, client, reader, app, .. } = running;
-        process.within(|| {
-            drop((node, client, reader));
-            if let Some(app) = &app {
-                app.env.clear();
-            }
-        });
-        drop(process);
+        running.kill();
         self.trace.tell(What::Node { machine: machine.name.to_string(), now: "is off" });
     }
 

@@ -21,6 +21,7 @@ use super::{
     reader::Reader,
 };
 use crate::{
+    env::before_reply,
     machine::{
         disk::SimDisk,
         process::Process,
@@ -93,7 +94,11 @@ impl Cluster {
         if self.machines[number].started_unix.is_some() {
             self.machines[number].zone = self.layout.zone_of(number);
         }
-        let config = self.config_of(number);
+        let mut config = self.config_of(number);
+        let is_pod = self.has_pods();
+        if is_pod {
+            self.schedule_pod(number, &mut config);
+        }
         let credentials = Credentials::ClusterKey(self.secret.clone());
         let machine = &mut self.machines[number];
         let skew = machine.skew.load(Ordering::Relaxed);
@@ -115,7 +120,8 @@ impl Cluster {
         let seed = self.rng.next_u64();
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
-        let mut builder = Node::builder(machine.name.clone()).credentials(credentials).config(config.clone());
+        let world = if is_pod { world.without_data_folder() } else { world }.with_reply_hook(before_reply);
+        let mut builder = Node::builder(machine.node_name.clone()).credentials(credentials).config(config.clone());
         builder = builder.world(Arc::new(world.saving(self.plaintext, self.lean).with_interface(machine.address.ip())));
         if let Some(etcd) = &self.etcd {
             builder = builder.etcd(etcd.config(machine.address.ip()));

@@ -2,14 +2,40 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::script::FaultKind;
+use crate::script::{ETCD_MEMBERS, FaultKind};
+
+/// A group of faults, for [`Env::had_since`](crate::Env::had_since).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FaultClass {
+    /// A machine has crashed, and is not back yet.
+    Crash,
+    /// A process stands still or is slow.
+    Pause,
+    /// A link between machines is cut, slow or lossy.
+    Network,
+    /// A wall clock is wrong.
+    Clock,
+    /// A disk is full, slow or failing.
+    Disk,
+    /// The database and the outside services are slow or fail, at least for one request.
+    Database,
+    /// A node is starting or stopping.
+    Deployment,
+}
 
 /// A kind of fault, as far as guarantees tell them apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Disturbance {
     Network,
+    /// A machine cannot use etcd, but reaches the other machines.
+    Etcd,
     Pause,
     Crash,
+    Clock,
+    Disk,
+    /// One of the first three is present, or the members may not have met again since.
+    Split,
     /// A node starts or stops.
     Members,
     /// The machine with this number is paused, stopping or off.
@@ -19,6 +45,12 @@ pub(crate) enum Disturbance {
 impl Disturbance {
     pub(crate) fn of(fault: &FaultKind) -> Option<Self> {
         match fault {
+            FaultKind::Cut { to, .. } if to.iter().all(|name| ETCD_MEMBERS.contains(&name.as_str())) => {
+                Some(Self::Etcd)
+            }
+            FaultKind::EtcdDown { .. } | FaultKind::EtcdFull {} => Some(Self::Etcd),
+            FaultKind::Clock { .. } => Some(Self::Clock),
+            FaultKind::DiskFull { .. } | FaultKind::DiskSlow { .. } | FaultKind::DiskFails { .. } => Some(Self::Disk),
             FaultKind::Cut { .. } | FaultKind::Flap { .. } | FaultKind::DegradedLinks { .. } => Some(Self::Network),
             FaultKind::Pause { .. } | FaultKind::Slow { .. } => Some(Self::Pause),
             FaultKind::Crash { .. } | FaultKind::CrashBetween { .. } => Some(Self::Crash),

@@ -7,7 +7,7 @@ use datad_gossip::{
     provider::BoxError,
 };
 
-use super::store::{Store, StoreError};
+use super::{connection::StoreError, store::Store};
 
 #[async_trait]
 impl durable_actors::Store for Store {

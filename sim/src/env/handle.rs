@@ -1,23 +1,18 @@
 //! One process's view of a run: its database, its random numbers, and the records of the test.
 
 use std::{
-    any::{Any, TypeId},
+    any::type_name,
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
     fmt::{self, Display},
     pin::pin,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock, Weak, atomic::Ordering},
     time::Duration,
 };
 
 use futures::future::{BoxFuture, join_all, select};
 use rand::{
-    RngExt, SeedableRng,
+    RngExt,
     distr::uniform::{SampleRange, SampleUniform},
-    rngs::StdRng,
 };
 use tokio::{
     runtime::{self, Handle},
@@ -25,17 +20,20 @@ use tokio::{
 };
 
 use super::{
-    disturbances::{Disturbance, Disturbances},
+    connection::Connection,
+    disturbances::{Disturbance, FaultClass},
+    service::Service,
     store::Store,
+    surroundings::{ByType, Surroundings, lock},
+    triggers::Subject,
 };
 use crate::{
     data::custom::Place,
-    model::{Clock, Name, Violation},
-    script::Script,
-    trace::Trace,
+    model::{Name, Violation},
+    script::{RECOVERY, TriggerPoint},
 };
 
-/// How long a workload may take to return after [`Env::is_running`] has become false.
+/// How long a workload may take to return before a graceful stop.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 thread_local! {
@@ -56,23 +54,25 @@ struct Process {
     name: Name,
     place: Place,
     locals: ByType,
-    is_stopping: watch::Sender<bool>,
+    runtime: OnceLock<Handle>,
+    phase: watch::Sender<Phase>,
+    /// The numbers of the workloads that have started and not ended, from 1.
+    unfinished: Mutex<Vec<usize>>,
 }
 
-/// What outlives the processes of a run.
-pub(crate) struct Surroundings {
-    pub(crate) store: Store,
-    clock: Clock,
-    trace: Trace,
-    rng: Mutex<StdRng>,
-    last_id: AtomicU64,
-    records: ByType,
-    reached: Mutex<BTreeSet<String>>,
-    disturbances: Mutex<Disturbances>,
-    violation: Mutex<Option<Violation>>,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Running,
+    /// The faults have ended, and the run waits for the workloads that ask.
+    Finishing,
+    /// The process is about to stop.
+    Terminating,
 }
 
 impl Env {
+    /// How long the cluster may take to work around a single fault: 35 s.
+    pub const RECOVERY_TIME: Duration = RECOVERY;
+
     /// Returns the environment of the calling process, for code that has no handle.
     ///
     /// # Panics
@@ -86,10 +86,23 @@ impl Env {
     /// Returns this machine's connection to the database.
     #[must_use]
     pub fn store(&self) -> Store {
-        self.0.run.store.connect(self.0.name.clone())
+        Store { rows: self.0.run.rows.clone(), connection: self.connection() }
     }
 
-    /// Returns the machine's number. Machine 0 is called `n1`.
+    /// Returns this machine's connection to an outside service.
+    ///
+    /// # Panics
+    /// [`App::service`](crate::App::service) has added none with this name and type.
+    #[must_use]
+    #[track_caller]
+    pub fn service<S: Send + 'static>(&self, name: &str) -> Service<S> {
+        let Some(state) = self.0.run.services.get(name).and_then(|state| state.clone().downcast().ok()) else {
+            panic!("there is no service {name:?} of type {}; add it with App::service", type_name::<S>());
+        };
+        Service { name: name.to_owned(), state, connection: self.connection() }
+    }
+
+    /// Returns the machine's number. Machine 0 is called `n1`. It keeps the number if its node is replaced, as `n1-2`.
     #[must_use]
     pub fn machine(&self) -> usize {
         self.0.place.machine
@@ -107,12 +120,15 @@ impl Env {
         self.0.run.clock.now()
     }
 
-    /// Returns false once the machine stops gracefully or the faults are over. A workload that calls this has ten seconds to return
-    /// then. Others are cancelled at once.
+    /// Returns false once the machine stops gracefully or the faults are over. A workload that has never called this is then
+    /// cancelled.
+    ///
+    /// One that has called it must return. Before a graceful stop it has ten seconds, and is cancelled after that. When the faults are
+    /// over it has ten minutes, and then fails the run.
     #[must_use]
     pub fn is_running(&self) -> bool {
         let _ = IS_COOPERATIVE.try_with(|flag| flag.set(true));
-        !*self.0.is_stopping.borrow()
+        *self.0.phase.borrow() == Phase::Running
     }
 
     /// Returns a number in `range` that follows from the seed.
@@ -175,7 +191,68 @@ impl Env {
     /// and misses the other's invalidations.
     #[must_use]
     pub fn was_partitioned(&self) -> bool {
-        self.had(&[Disturbance::Network, Disturbance::Pause], Duration::ZERO)
+        self.was_partitioned_since(Duration::ZERO)
+    }
+
+    /// Like [`Env::was_partitioned`], for the time since `moment`, a value of [`Env::elapsed`]. A partition counts until the members
+    /// have met again.
+    #[must_use]
+    pub fn was_partitioned_since(&self, moment: Duration) -> bool {
+        self.had(&[Disturbance::Split], moment)
+    }
+
+    /// Returns whether any machine has had such a fault at some time since `moment`, a value of [`Env::elapsed`]. Its effects may
+    /// last longer, so subtract the time that you allow for them.
+    #[must_use]
+    pub fn had_since(&self, class: FaultClass, moment: Duration) -> bool {
+        let kinds: &[Disturbance] = match class {
+            FaultClass::Crash => &[Disturbance::Crash],
+            FaultClass::Pause => &[Disturbance::Pause],
+            FaultClass::Network => &[Disturbance::Network, Disturbance::Etcd],
+            FaultClass::Clock => &[Disturbance::Clock],
+            FaultClass::Disk => &[Disturbance::Disk],
+            FaultClass::Deployment => &[Disturbance::Members],
+            FaultClass::Database => return !self.0.run.connection.faults_since(moment).is_empty(),
+        };
+        self.had(kinds, moment)
+    }
+
+    /// Like [`Env::had_since`], for all classes and for partitions.
+    #[must_use]
+    pub fn had_fault_since(&self, moment: Duration) -> bool {
+        use Disturbance::{Clock, Crash, Disk, Members, Split};
+        self.had(&[Clock, Crash, Disk, Members, Split], moment) || self.had_since(FaultClass::Database, moment)
+    }
+
+    /// Returns whether a call that this machine began at `moment` has to succeed. That needs all of these:
+    ///
+    /// - At most one machine, link or database connection is broken.
+    /// - It is not this machine, or its database connection.
+    /// - No fault has begun or ended since [`Env::RECOVERY_TIME`] before `moment`.
+    ///
+    /// Use it with [`Faults::OneAtATime`](crate::Faults::OneAtATime). With other faults, it is mostly false.
+    #[must_use]
+    pub fn is_healthy_since(&self, moment: Duration) -> bool {
+        let calm_from = moment.saturating_sub(RECOVERY);
+        // The run notices a new fault of the database only at its next check.
+        let has_new_fault = self.0.run.connection.faults_since(calm_from).iter().any(|fault| fault.at >= calm_from);
+        !has_new_fault && lock(&self.0.run.healthy_from).get(&self.machine()).is_some_and(|from| *from <= moment)
+    }
+
+    pub(crate) fn new(run: Arc<Surroundings>, name: Name, place: Place) -> Self {
+        Self(Arc::new(Process {
+            run,
+            name,
+            place,
+            locals: ByType::default(),
+            runtime: OnceLock::new(),
+            phase: watch::Sender::new(Phase::Running),
+            unfinished: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn connection(&self) -> Connection {
+        self.0.run.connection.of(self.0.name.clone())
     }
 
     /// Returns whether any of these faults was present at some time since `since`.
@@ -192,33 +269,57 @@ impl Env {
 
     /// Makes this the environment of the calling runtime.
     pub(crate) fn enter(&self) {
+        self.0.runtime.get_or_init(Handle::current);
         PROCESSES.with_borrow_mut(|all| all.push((Handle::current().id(), Arc::downgrade(&self.0))));
     }
 
     /// Runs the workloads after `start`, until they end or have to.
     pub(crate) async fn work(self, start: impl Future<Output = ()>, workloads: Vec<BoxFuture<'static, ()>>) {
         self.until_stopped(start).await;
-        join_all(workloads.into_iter().map(|workload| self.until_stopped(workload))).await;
+        join_all(workloads.into_iter().zip(1..).map(|(workload, number)| self.run_workload(number, workload))).await;
+    }
+
+    async fn run_workload(&self, number: usize, workload: BoxFuture<'static, ()>) {
+        let counted = async {
+            self.0.run.has_worked.store(true, Ordering::Relaxed);
+            lock(&self.0.unfinished).push(number);
+            workload.await;
+        };
+        self.until_stopped(counted).await;
+        lock(&self.0.unfinished).retain(|other| *other != number);
     }
 
     async fn until_stopped(&self, work: impl Future<Output = ()>) {
         let deadline = async {
-            let _ = self.0.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+            let mut phase = self.0.phase.subscribe();
+            let _ = phase.wait_for(|phase| *phase > Phase::Running).await;
             if IS_COOPERATIVE.with(Cell::get) {
+                let _ = phase.wait_for(|phase| *phase == Phase::Terminating).await;
                 tokio::time::sleep(FINISH_TIMEOUT).await;
             }
         };
         IS_COOPERATIVE.scope(Cell::new(false), select(pin!(deadline), pin!(work))).await;
     }
 
-    pub(crate) fn stop_workloads(&self) {
-        self.0.is_stopping.send_replace(true);
+    /// Returns the number of a workload that still runs.
+    pub(crate) fn unfinished_workload(&self) -> Option<usize> {
+        lock(&self.0.unfinished).first().copied()
     }
 
-    /// Drops the values of a process that has ended. They may refer to this handle.
+    /// Tells the workloads that the faults are over.
+    pub(crate) fn stop_workloads(&self) {
+        self.0.phase.send_modify(|phase| *phase = Phase::Finishing.max(*phase));
+    }
+
+    /// Tells the workloads that the process is about to stop.
+    pub(crate) fn terminate(&self) {
+        self.0.phase.send_replace(Phase::Terminating);
+    }
+
+    /// Drops the values of a process that has ended. They may refer to this handle, and their destructors to its runtime.
     pub(crate) fn clear(&self) {
-        let locals = std::mem::take(&mut *lock(&self.0.locals.0));
-        drop(locals);
+        let _entered = self.0.runtime.get().map(Handle::enter);
+        self.0.locals.clear();
     }
 
     pub(super) fn try_current() -> Option<Self> {
@@ -237,65 +338,13 @@ impl fmt::Debug for Env {
     }
 }
 
-impl Surroundings {
-    pub(crate) fn new(script: &Script, mut rng: StdRng, clock: Clock, trace: Trace) -> Self {
-        Self {
-            store: Store::new(script, StdRng::from_rng(&mut rng), clock.clone(), trace.clone()),
-            clock,
-            trace,
-            rng: rng.into(),
-            last_id: AtomicU64::new(0),
-            records: ByType::default(),
-            reached: Mutex::default(),
-            disturbances: Mutex::default(),
-            violation: Mutex::default(),
+/// Reports that an actor of the calling machine is about to reply.
+pub(crate) fn before_reply(actor: &'static str) -> Option<BoxFuture<'static, ()>> {
+    let connection = Env::try_current()?.connection();
+    Some(Box::pin(async move {
+        let subject = Subject::named(actor);
+        for point in [TriggerPoint::BeforeReply, TriggerPoint::AfterReply] {
+            connection.triggers().pass(point, &subject, &connection.machine).await;
         }
-    }
-
-    /// Returns the environment of a new process.
-    pub(crate) fn env(self: &Arc<Self>, name: Name, place: Place) -> Env {
-        Env(Arc::new(Process {
-            run: self.clone(),
-            name,
-            place,
-            locals: ByType::default(),
-            is_stopping: watch::Sender::new(false),
-        }))
-    }
-
-    pub(crate) fn observe(&self, present: Vec<Disturbance>) {
-        lock(&self.disturbances).observe(self.clock.now(), present);
-    }
-
-    pub(crate) fn take_record<T: Default + Send + 'static>(&self) -> T {
-        std::mem::take(&mut lock(&self.records.get_or_insert(Mutex::<T>::default)))
-    }
-
-    pub(crate) fn verdict(&self) -> Result<(), Violation> {
-        lock(&self.violation).take().map_or(Ok(()), Err)
-    }
-
-    pub(crate) fn reached(&self) -> BTreeSet<String> {
-        lock(&self.reached).clone()
-    }
-}
-
-/// One value of each type.
-#[derive(Default)]
-struct ByType(Mutex<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>);
-
-impl ByType {
-    fn get_or_insert<T: Send + Sync + 'static>(&self, create: impl FnOnce() -> T) -> Arc<T> {
-        if let Some(value) = lock(&self.0).get(&TypeId::of::<T>()) {
-            return value.clone().downcast().expect("a value is stored under its type");
-        }
-        let value = Arc::new(create());
-        lock(&self.0).insert(TypeId::of::<T>(), value.clone());
-        value
-    }
-}
-
-/// Ignores poisoning, so that only the application's own panic is reported.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    }))
 }

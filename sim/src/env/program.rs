@@ -1,14 +1,16 @@
 //! An application's code, without its types.
 
-use std::sync::Arc;
+use std::{any::Any, collections::BTreeMap, sync::Arc};
 
 use datad_gossip::{Client, NodeBuilder};
 use futures::future::BoxFuture;
 use send_wrapper::SendWrapper;
 
 use super::{handle::Env, store::Store};
+use crate::machine::panics;
 
 type Job = Arc<dyn Fn(Client, Env) -> BoxFuture<'static, ()> + Send + Sync>;
+type CreateService = Arc<dyn Fn() -> Arc<dyn Any + Send + Sync> + Send + Sync>;
 type Prepare = Arc<dyn Fn(&Store) + Send + Sync>;
 
 /// One version of an application.
@@ -25,12 +27,13 @@ pub(crate) struct Application {
     /// What machines start until the script's first rolling restart.
     pub(crate) previous: Option<Release>,
     pub(crate) preparations: Vec<Prepare>,
+    pub(crate) services: BTreeMap<String, CreateService>,
     pub(crate) final_checks: Vec<Job>,
 }
 
 impl Application {
     pub(crate) fn new(current: Release) -> Self {
-        Self { current, previous: None, preparations: Vec::new(), final_checks: Vec::new() }
+        Self { current, previous: None, preparations: Vec::new(), services: BTreeMap::new(), final_checks: Vec::new() }
     }
 }
 
@@ -39,6 +42,8 @@ pub(crate) fn job(work: impl AsyncFn(Client, Env) + Send + Sync + 'static) -> Jo
     let work = Arc::new(work);
     Arc::new(move |client, env| {
         let work = work.clone();
-        Box::pin(SendWrapper::new(async move { work(client, env).await }))
+        Box::pin(SendWrapper::new(async move {
+            panics::catch(async { work(client, env).await }).await;
+        }))
     })
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use datad_gossip::{Holding, HoldingState, Member, key::NodeName};
+use datad_gossip::{Member, key::NodeName};
 
 use crate::model::{CoreSeen, Violation};
 
@@ -34,7 +34,7 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
         }
         let others = view.alive().filter(|member| !member.observer);
         let members: Vec<_> = others.map(|member| (member.name.clone(), member.incarnation)).collect();
-        let holders: Vec<_> = node.located.iter().map(|located| as_agreed(core, &located.holders)).collect();
+        let holders: Vec<_> = node.located.iter().map(|located| located.holders.clone()).collect();
         let (members_of_first, holders_of_first) = first.get_or_insert_with(|| (members.clone(), holders.clone()));
         if *members_of_first != members {
             return behind(format!(
@@ -49,13 +49,4 @@ pub fn check(core: &CoreSeen) -> Result<(), Violation> {
         }
     }
     Ok(())
-}
-
-/// `holders`, as far as all nodes can tell their states.
-fn as_agreed(core: &CoreSeen, holders: &[Holding]) -> Vec<Holding> {
-    let mut holders = holders.to_vec();
-    for holding in holders.iter_mut().filter(|holding| core.is_mixed && holding.state == HoldingState::Stale) {
-        holding.state = HoldingState::Ready;
-    }
-    holders
 }

@@ -52,8 +52,7 @@ pub(crate) fn check_rationed(
             let name = &node.name;
             let located = &node.located[at];
             let ready: BTreeSet<NodeName> = node.ready(at).cloned().collect();
-            // Nodes of the version before this one do not bring what is old here up to date.
-            if ready != *have && !core.is_mixed {
+            if ready != *have {
                 return missing(format!(
                     "{key}: {name} lists the holders {ready:?}, but the actual holders are {have:?}"
                 ));

@@ -127,4 +127,6 @@ pub const PROPERTIES: &[(u8, &str)] = &[
         51,
         "package mirrors: what was installed once can be installed in an outage, and a working origin gives the newest",
     ),
+    (52, "availability: 35 s after a single fault, every call at a healthy node succeeds within 5 s"),
+    (53, "database load: a single fault neither empties a cache nor multiplies the requests of durable actors"),
 ];

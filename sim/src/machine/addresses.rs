@@ -24,6 +24,13 @@ impl Addresses {
         self.changes.get(&first.ip()).map_or(first, |changes| after_changes(first, *changes))
     }
 
+    /// Gives a machine another address, and returns how often that has happened.
+    pub(crate) fn change(&mut self, machine: IpAddr) -> u8 {
+        let changes = self.changes.entry(machine).or_default();
+        *changes = changes.wrapping_add(1);
+        *changes
+    }
+
     /// Returns the socket that a datagram reaches, if any, and the sender that it shows there.
     pub(super) fn route(&self, from: SocketAddr, to: SocketAddr) -> Option<(SocketAddr, SocketAddr)> {
         if to.ip().is_loopback() {

@@ -2,11 +2,11 @@
 //! seed.
 //!
 //! Libraries below a node ask the system themselves: TLS for its key exchange, hash maps for their
-//! keys, gossip for the choice of peers. Three C functions are therefore defined here, which take
+//! keys, gossip for the choice of peers. Four C functions are therefore defined here, which take
 //! precedence over the C library's: `getrandom`, `syscall` (some libraries make the raw call, which
-//! the C library exports under this name) and `clock_gettime`. On a thread that called [`enter`],
-//! the first two answer from a generator and the third returns a fixed time; tokio's paused clock
-//! counts from there. Only the wall clock moves, with the machine that runs. On every other thread they behave as usual.
+//! the C library exports under this name), `clock_gettime` and `gettimeofday`. On a thread that called [`enter`],
+//! the first two answer from a generator. The clocks follow the machine that runs. Between machines they return a fixed time, from
+//! which tokio's paused clocks count. On every other thread all behave as usual.
 //!
 //! Only on Linux for x86-64 and ARM64. Elsewhere nothing is replaced, and runs of one seed differ.
 #![allow(
@@ -41,6 +41,7 @@ mod interpose {
     use std::{
         arch::asm,
         ffi::{c_int, c_long, c_uint, c_void},
+        time::Duration,
     };
 
     use super::{FIXED_CLOCK_S, STATE};
@@ -148,13 +149,37 @@ mod interpose {
         // SAFETY: passed on from the caller.
         unsafe {
             if STATE.get().is_some() {
-                let is_wall_clock = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
-                let of_machine = if is_wall_clock { wall_clock::unix_ms() } else { None };
-                let ms = of_machine.map_or(FIXED_CLOCK_S * 1_000, u64::cast_signed);
-                time.write(libc::timespec { tv_sec: ms / 1_000, tv_nsec: ms % 1_000 * 1_000_000 });
+                let of_machine = match clock {
+                    libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => wall_clock::read(false),
+                    libc::CLOCK_MONOTONIC
+                    | libc::CLOCK_MONOTONIC_COARSE
+                    | libc::CLOCK_MONOTONIC_RAW
+                    | libc::CLOCK_BOOTTIME => wall_clock::read(true),
+                    _ => None,
+                };
+                let now = of_machine.unwrap_or(Duration::from_secs(FIXED_CLOCK_S.cast_unsigned()));
+                time.write(libc::timespec { tv_sec: now.as_secs().cast_signed(), tv_nsec: now.subsec_nanos().into() });
                 return 0;
             }
             checked(raw(libc::SYS_clock_gettime, [c_long::from(clock), time as c_long, 0, 0, 0, 0])) as c_int
+        }
+    }
+
+    /// `gettimeofday(2)`, which SQLite uses.
+    ///
+    /// # Safety
+    /// As the C function: both arguments are valid or null.
+    #[unsafe(no_mangle)]
+    unsafe extern "C" fn gettimeofday(time: *mut libc::timeval, zone: *mut c_void) -> c_int {
+        // SAFETY: passed on from the caller.
+        unsafe {
+            if STATE.get().is_none() || time.is_null() {
+                return checked(raw(libc::SYS_gettimeofday, [time as c_long, zone as c_long, 0, 0, 0, 0])) as c_int;
+            }
+            let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+            clock_gettime(libc::CLOCK_REALTIME, &raw mut now);
+            time.write(libc::timeval { tv_sec: now.tv_sec, tv_usec: now.tv_nsec / 1_000 });
+            0
         }
     }
 }

@@ -151,6 +151,12 @@ impl Fabric {
         work(&mut self.state().addresses)
     }
 
+    /// Returns the current addresses of all sockets.
+    pub(super) fn bound_addresses(&self) -> Vec<SocketAddr> {
+        let state = self.state();
+        state.sockets.keys().map(|first| state.addresses.current(*first)).collect()
+    }
+
     pub(super) fn bind(&self, address: SocketAddr) -> u64 {
         let mut state = self.state();
         state.bindings += 1;

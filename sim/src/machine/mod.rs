@@ -12,7 +12,7 @@ pub mod process;
 pub mod running;
 pub mod socket;
 pub mod trap;
-mod wall_clock;
+pub(crate) mod wall_clock;
 pub mod world;
 
 /// Former paths of items in [`crate::model`].

@@ -8,7 +8,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{running::run_as, wall_clock::WallClock, world::Skew};
+use super::{panics, running::run_as, wall_clock::WallClock, world::Skew};
 use crate::model::Clock;
 
 /// One process of one machine.
@@ -110,6 +110,12 @@ impl Process {
     /// any time pass.
     pub fn within<T>(&self, what: impl FnOnce() -> T) -> T {
         self.block_on(async { what() })
+    }
+
+    /// Ends it. `remains` and its tasks are dropped within its runtime, because their destructors may need one.
+    pub(crate) fn kill<T>(self, remains: T) {
+        self.within(|| panics::discard(remains));
+        self.wall_clock.during(|| panics::discard(self.runtime));
     }
 
     /// The number of tasks that have not ended.

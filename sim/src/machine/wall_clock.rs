@@ -1,4 +1,4 @@
-//! The wall clock of the machine that runs on this thread, which `SystemTime::now` reads.
+//! The clocks of the machine that runs on this thread, which `SystemTime::now` and `Instant::now` read.
 
 use std::{
     cell::RefCell,
@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicI64, Ordering},
     },
+    time::Duration,
 };
 
 use crate::model::{BEGAN_UNIX_MS, Clock};
@@ -29,15 +30,24 @@ impl WallClock {
 
     /// Makes this the thread's wall clock while `work` runs.
     pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        CURRENT.set(Some(self.clone()));
+        let outer = CURRENT.replace(Some(self.clone()));
         let output = work();
-        CURRENT.set(None);
+        CURRENT.set(outer);
         output
     }
 }
 
-/// Returns the time of the running machine, if there is one. It is safe to call while the thread ends.
+/// Returns the running machine's Unix time, or with `is_monotonic` that without its error. It is safe to call while the thread ends.
 #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "clocks are replaced only on Linux"))]
-pub(crate) fn unix_ms() -> Option<u64> {
-    CURRENT.try_with(|current| current.try_borrow().ok()?.as_ref().map(WallClock::unix_ms)).ok()?
+pub(crate) fn read(is_monotonic: bool) -> Option<Duration> {
+    let time = CURRENT.try_with(|current| {
+        // Outside of a runtime, tokio reads the system's clock. The exclusive borrow ends that recursion.
+        let current = current.try_borrow_mut().ok()?;
+        let machine = current.as_ref()?;
+        if is_monotonic {
+            return Some(Duration::from_millis(BEGAN_UNIX_MS) + machine.clock.now());
+        }
+        Some(Duration::from_millis(machine.unix_ms()))
+    });
+    time.ok()?
 }

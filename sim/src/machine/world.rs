@@ -33,14 +33,19 @@ const LEAN_STREAMS: u32 = 16;
 /// How long a resolver waits for a name server that is down.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The name that resolves to all running machines, like a headless Service of Kubernetes.
+pub(crate) const ALL_PODS: &str = "pods:7000";
+
 /// The error of a wall clock, in milliseconds. A handle; clones belong to the same clock.
 pub type Skew = Arc<AtomicI64>;
+
+type ReplyHook = fn(&'static str) -> Option<BoxFuture<'static, ()>>;
 
 /// One start of one simulated machine.
 #[derive(Debug)]
 pub struct SimWorld {
     fabric: Fabric,
-    disk: Arc<dyn Disk>,
+    disk: Option<Arc<dyn Disk>>,
     rng: Mutex<StdRng>,
     wall_clock: WallClock,
     /// The process of its node.
@@ -51,6 +56,7 @@ pub struct SimWorld {
     is_lean: bool,
     /// The machine's first address, for a node that listens on all interfaces.
     interface: IpAddr,
+    before_reply: ReplyHook,
 }
 
 impl SimWorld {
@@ -60,7 +66,7 @@ impl SimWorld {
         let disk = world::records(disk.files(), RECORDS);
         Self {
             fabric,
-            disk,
+            disk: Some(disk),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             wall_clock: WallClock { clock, skew_ms: skew },
             runtime: OnceLock::new(),
@@ -69,6 +75,7 @@ impl SimWorld {
             is_plaintext: false,
             is_lean: false,
             interface: Ipv4Addr::UNSPECIFIED.into(),
+            before_reply: |_| None,
         }
     }
 
@@ -76,7 +83,15 @@ impl SimWorld {
         Self { interface, ..self }
     }
 
-    /// The same; the node may have the version before this one.
+    pub(crate) fn with_reply_hook(self, before_reply: ReplyHook) -> Self {
+        Self { before_reply, ..self }
+    }
+
+    pub(crate) fn without_data_folder(self) -> Self {
+        Self { disk: None, ..self }
+    }
+
+    /// Sets whether the node uses the protocol and the capabilities of release 0.5.0.
     #[must_use]
     pub fn behind(self, is_behind: bool) -> Self {
         Self { is_behind, ..self }
@@ -107,6 +122,9 @@ impl World for SimWorld {
 
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
+            if address == ALL_PODS {
+                return Ok(self.fabric.bound_addresses());
+            }
             let look_up = || self.fabric.with_addresses(|addresses| addresses.resolve(self.interface, address));
             if let Some(found) = address.parse().ok().or_else(look_up) {
                 return Ok(vec![found]);
@@ -117,7 +135,7 @@ impl World for SimWorld {
     }
 
     fn disk(&self) -> Option<Arc<dyn Disk>> {
-        Some(self.disk.clone())
+        self.disk.clone()
     }
 
     fn unix_ms(&self) -> u64 {
@@ -135,8 +153,12 @@ impl World for SimWorld {
         "0.2.999"
     }
 
-    fn is_behind(&self) -> bool {
+    fn is_previous_release(&self) -> bool {
         self.is_behind
+    }
+
+    fn before_reply(&self, actor: &'static str) -> Option<BoxFuture<'static, ()>> {
+        (self.before_reply)(actor)
     }
 
     fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {

@@ -153,7 +153,7 @@ pub struct CoreSeen {
     pub clocks_are_right: bool,
     /// Whether the nodes coordinate through etcd.
     pub has_etcd: bool,
-    /// Whether some nodes may have the version before this one, which does not know how old copies are.
+    /// Whether some nodes may run the previous release.
     pub is_mixed: bool,
 }
 

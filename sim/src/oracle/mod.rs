@@ -114,8 +114,6 @@ pub struct Truth {
     lacked: BTreeMap<(usize, Key), Duration>,
     /// When a copy of each key last failed.
     pub copy_failed: BTreeMap<Key, Duration>,
-    /// The keys with a maximum age, if some nodes run the previous revision and cannot validate for others.
-    pub(crate) validated_apart: BTreeSet<String>,
     /// The machines that have dropped a copy for lack of space.
     pub(crate) crowded: BTreeSet<usize>,
     /// The machines that have given up an only copy.
@@ -244,7 +242,6 @@ impl Oracle {
             failures: BTreeMap::new(),
             lacked: BTreeMap::new(),
             copy_failed: BTreeMap::new(),
-            validated_apart: BTreeSet::new(),
             crowded: BTreeSet::new(),
             evicting: BTreeSet::new(),
             updates: BTreeMap::new(),
@@ -414,10 +411,9 @@ impl Oracle {
             if !upstream {
                 return Ok(());
             }
-            let validates = truth.validated_apart.contains(key.as_str()) && truth.holds(machine, key);
             // A node that fills up or has space again changes the leaders of keys, as one that leaves or joins does.
             let leaders_change = truth.levels.crossed_high.is_some_and(|at| now < at + ANNOUNCED);
-            let calm = truth.calm_for(key, truth.chosen(machine, key)).filter(|_| !validates && !leaders_change);
+            let calm = truth.calm_for(key, truth.chosen(machine, key)).filter(|_| !leaders_change);
             s06_one_fetch::check(&truth.running, machine, key, calm)
         });
         truth.blame(judged);

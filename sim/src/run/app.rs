@@ -1,34 +1,20 @@
-//! The end of an application's run, and what it learns about the faults. The properties of providers are not checked in such a run.
+//! The end of an application's run. The properties of providers are not checked in such a run.
 
-use std::time::Duration;
-
-use datad_gossip::MemberState;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{CHECK_INTERVAL, HEALING, Run};
-use crate::{cluster::Machine, env::Disturbance, model::Violation};
+use crate::{cluster::Machine, model::Violation};
 
 /// How long the cluster has been whole when the final check starts.
 const SETTLING: Duration = Duration::from_secs(5);
+/// How long a workload may take to return after the faults. Ten request timeouts are enough for its retries.
+const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Run {
-    /// Tells the application which faults are present.
-    pub(super) fn report_disturbances(&self) {
-        let Some(deployment) = &self.cluster.deployment else { return };
-        let mut present: Vec<Disturbance> = self.faults.kinds().filter_map(Disturbance::of).collect();
-        for (number, machine) in self.cluster.machines.iter().enumerate() {
-            if !machine.is_well() {
-                present.push(Disturbance::Machine(number));
-            }
-            if machine.started().is_some() && !machine.is_serving() {
-                present.push(Disturbance::Members);
-            }
-        }
-        deployment.surroundings.observe(present);
-    }
-
     /// Waits until the cluster has healed, and runs the final checks.
     pub(super) fn finish_app(&mut self) -> Result<(), Violation> {
+        self.await_workloads()?;
         let time_limit = HEALING * (1 + self.faults.to_restart() as u32);
         if !self.advance_until(time_limit, Self::is_whole)? {
             return Err(Violation::liveness(12, "the nodes do not agree on their members after the faults"));
@@ -51,11 +37,45 @@ impl Run {
         self.advance(self.cluster.clock.now() + CHECK_INTERVAL)
     }
 
+    fn await_workloads(&mut self) -> Result<(), Violation> {
+        // A restart would hide a deadlock.
+        self.faults.holds_rolls = true;
+        self.advance_until(WORKLOAD_TIMEOUT, |run| run.unfinished_workloads().is_empty())?;
+        self.faults.holds_rolls = false;
+        let unfinished = self.unfinished_workloads().join(", ");
+        if !unfinished.is_empty() {
+            return Err(Violation::own(format!(
+                "still running {WORKLOAD_TIMEOUT:?} after the faults have ended: {unfinished}. A workload that asks `is_running` must \
+                 return. Look for a deadlock, an endless retry or a long sleep."
+            )));
+        }
+        let was_idle = self.cluster.deployment.as_ref().is_some_and(|deployment| {
+            !deployment.application.current.workloads.is_empty()
+                && !deployment.surroundings.has_worked.load(Ordering::Relaxed)
+        });
+        if was_idle {
+            return Err(Violation::own(
+                "no workload has run, because no node became ready and found another one in time",
+            ));
+        }
+        Ok(())
+    }
+
+    fn unfinished_workloads(&self) -> Vec<String> {
+        let core = self.script.core();
+        let healed = self.cluster.machines.iter().filter(|machine| core.contains(machine.name.as_str()));
+        healed
+            .filter_map(|machine| {
+                Some(format!("workload {} on {}", machine.env()?.unfinished_workload()?, machine.name))
+            })
+            .collect()
+    }
+
     fn is_whole(&self) -> bool {
         let core = self.script.core();
         let nodes = || self.cluster.machines.iter().filter(|it| it.is_node && core.contains(it.name.as_str()));
         self.faults.to_restart() == 0
-            && nodes().all(|machine| !machine.is_working() && nodes().all(|other| sees_serving(machine, other)))
+            && nodes().all(|machine| !machine.is_working() && nodes().all(|other| machine.sees_serving(other)))
     }
 
     /// Returns whether `condition` has become true within `time_limit`.
@@ -66,9 +86,4 @@ impl Run {
         }
         Ok(condition(self))
     }
-}
-
-fn sees_serving(machine: &Machine, other: &Machine) -> bool {
-    let state = machine.client().and_then(|client| Some(client.view().member(&other.name)?.state));
-    state == Some(MemberState::Serving)
 }

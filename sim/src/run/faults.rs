@@ -21,12 +21,16 @@ const RUBBISH: Duration = Duration::from_millis(150);
 const RUBBISH_BYTES_MAX: usize = 1_400;
 /// Sicknesses are numbered from here, after all faults.
 const FIRST_SICKNESS: usize = 1_000_000;
+/// The faults of triggers are numbered from here.
+pub(super) const FIRST_TRIGGER: usize = 2_000_000;
 
 /// The present faults.
 #[derive(Default)]
 pub(super) struct Faults {
     active: BTreeMap<usize, Active>,
     rolls: Vec<Roll>,
+    /// Whether rolling restarts stop no further node.
+    pub(super) holds_rolls: bool,
     /// When a fault last began or ended.
     pub(super) changed: Duration,
     /// The same, without changes of the data, after which all nodes and links are as before.
@@ -158,6 +162,12 @@ impl Faults {
 
     pub(super) fn kinds(&self) -> impl Iterator<Item = &FaultKind> {
         self.active.values().map(|active| &active.fault.kind)
+    }
+
+    /// Like [`Faults::kinds`], without sicknesses.
+    pub(super) fn kinds_without_sicknesses(&self) -> impl Iterator<Item = &FaultKind> {
+        let faults = self.active.range(..FIRST_SICKNESS).chain(self.active.range(FIRST_TRIGGER..));
+        faults.map(|(_, active)| &active.fault.kind)
     }
 
     /// Whether links are either as good as usual or cut, disks work, and processes run as they
@@ -365,7 +375,7 @@ impl Faults {
                 }
             }
         }
-        self.rolls.retain_mut(|roll| roll.go_on(cluster));
+        self.rolls.retain_mut(|roll| (self.holds_rolls && roll.current.is_none()) || roll.go_on(cluster));
         if self.rolls.is_empty() {
             cluster.oracle.truth().set_replicas(cluster.config.replicas);
         }

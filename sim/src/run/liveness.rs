@@ -48,13 +48,11 @@ impl Run {
             l12_agreement::check(core),
             l12_intents::check(core, intents),
             l12_forgotten::check(core, intents, born),
+            l12_removed::check(core, &self.removed()),
+            l20_one_version::check(core),
         ];
-        // The version before this one hears neither of removals nor of versions.
-        if !self.script.cluster.upgrade {
-            verdicts.extend([l12_removed::check(core, &self.removed()), l20_one_version::check(core)]);
-            if !self.script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { .. })) {
-                verdicts.push(self.requests.none_went_back(&self.cluster, core));
-            }
+        if !self.script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { .. })) {
+            verdicts.push(self.requests.none_went_back(&self.cluster, core));
         }
         // No refresh counts before the faults have ended.
         let healed = if self.healed.is_zero() { self.cluster.clock.now() } else { self.healed };

@@ -25,6 +25,7 @@ mod caller;
 mod claims;
 mod counters;
 mod data;
+mod disturbances;
 mod faults;
 #[cfg(feature = "gateway")]
 mod front;
@@ -50,6 +51,7 @@ pub mod smallest;
 pub mod states;
 mod story;
 mod thread;
+mod triggers;
 mod waiting;
 mod way;
 mod wishes;
@@ -67,6 +69,7 @@ use rand::{Rng, rngs::StdRng};
 use tracing::subscriber::{NoSubscriber, with_default};
 
 pub use self::options::{Anew, Options, Outcome, Watch};
+pub(crate) use self::triggers::TRIGGER;
 use self::{
     branching::Branching,
     claims::Claims,
@@ -200,13 +203,21 @@ fn on_seeded_thread<T: Send + 'static>(
 fn judge(mut run: Run) -> Outcome {
     let clock = run.cluster.clock.clone();
     let trace = run.cluster.trace.clone();
+    let script = run.script.clone();
     let violation = run.whole().err();
+    #[cfg(feature = "apps")]
+    let violation = apps::known::judge(&script, violation, &mut run.reached);
     match &violation {
         Some(violation) => trace.tell(What::Violation { detail: violation.to_string() }),
         None => trace.note("ok"),
     }
+    let mut branched = run.branching.is_some().then(|| run.script.clone());
     if let Some(deployment) = &run.cluster.deployment {
-        run.reached = deployment.surroundings.reached();
+        run.reached.extend(deployment.surroundings.reached());
+        if violation.is_some() && !script.triggers.is_empty() {
+            let triggers = deployment.triggers().resolved();
+            branched = Some(Arc::new(Script { triggers, data: script::Data::default(), ..Script::clone(&script) }));
+        }
     }
     let core = violation.is_none().then(|| run.core(Duration::ZERO, &run.keys));
     let Run { cluster, keys, requests, .. } = &run;
@@ -215,7 +226,7 @@ fn judge(mut run: Run) -> Outcome {
     let updates = truth.counts;
     let probes = truth.probes.clone();
     drop(truth);
-    Outcome {
+    let outcome = Outcome {
         violation,
         hash: trace.hash(),
         virtual_time: clock.now(),
@@ -231,9 +242,11 @@ fn judge(mut run: Run) -> Outcome {
         history,
         costs: run.costs,
         decisions: decisions::take(),
-        branched: run.branching.map(|_| run.script),
+        branched,
         ..Outcome::default()
-    }
+    };
+    run.cluster.dismantle();
+    outcome
 }
 
 /// What is due at a moment of a script.
@@ -273,6 +286,10 @@ struct Run {
     absences_since: Option<Duration>,
     /// When the faults ended that end.
     healed: Duration,
+    /// Until when an application's members may be split.
+    split_until: Duration,
+    /// When a rolling restart was last seen.
+    rolled: Duration,
     next_check: Duration,
     next_status: Duration,
     next_key: usize,
@@ -297,12 +314,11 @@ struct Checks {
 }
 
 /// Sets up the checks of responses for what `script` does.
-fn requests_for(script: &Script, options: &Options, oracle: &Oracle) -> Requests {
+fn requests_for(script: &Script, options: &Options) -> Requests {
     let mut requests = Requests::default();
     requests.sicknesses = sickness::judged(script);
     requests.may_be_misordered = script.may_misorder_versions();
     requests.max_age_ms = max_age::by_key(&script.data);
-    oracle.truth().validated_apart.extend(requests.max_age_ms.keys().filter(|_| script.cluster.upgrade).cloned());
     requests.has_wrong_clocks = script.faults.iter().any(|fault| matches!(fault.kind, script::FaultKind::Clock { .. }));
     requests.must_resume = script.has_few_crashes_only() && !script.data.git && options.own.data.is_none();
     requests
@@ -331,7 +347,7 @@ impl Run {
             Some(own) => Box::new(Custom::new(own.clone(), disks[..script.cluster.nodes].to_vec())),
             None => data::builtin(&script, options.seed, &disks, clock),
         };
-        let requests = requests_for(&script, options, &oracle);
+        let requests = requests_for(&script, options);
         let is_to_program = |request: &script::Request| request.what.is_to_program();
         let has_program = script.requests.iter().any(is_to_program);
         let program =
@@ -379,6 +395,8 @@ impl Run {
             rough_until: Duration::ZERO,
             absences_since: None,
             healed: Duration::ZERO,
+            split_until: Duration::ZERO,
+            rolled: Duration::ZERO,
             next_check: Duration::ZERO,
             next_status: Duration::ZERO,
             next_key: 0,
@@ -396,7 +414,7 @@ impl Run {
         }
         self.turmoil()?;
         self.costs = Some(self.costs_so_far());
-        self.cluster.trace.note("heal the core");
+        self.cluster.trace.note("the faults end");
         self.cluster.end_workload();
         sickness::apply(&self.script, &mut self.faults, &mut self.cluster);
         self.faults.heal(&self.script, &mut self.cluster);
@@ -426,6 +444,10 @@ impl Run {
     fn turmoil(&mut self) -> Result<(), Violation> {
         loop {
             self.advance(self.due.front().map_or(self.script.lasts, |(at, _)| *at))?;
+            if triggers::have_fired(&self.cluster) {
+                self.strike();
+                continue;
+            }
             let Some((_, due)) = self.due.pop_front() else { return Ok(()) };
             match due {
                 Due::Begin(number) => {
@@ -451,15 +473,22 @@ impl Run {
         self.requests.ask(&mut self.cluster, machine, &key, request.what);
     }
 
-    /// Lets time pass up to `at`, and checks everything meanwhile. Returns early at a branch, whose strike is due then.
+    /// Lets time pass up to `at`, and checks everything meanwhile. Returns early at a branch, whose strike is due then,
+    /// and when a trigger has fired.
     fn advance(&mut self, at: Duration) -> Result<(), Violation> {
         let step = self.script.network.latency;
         while self.cluster.clock.now() < at {
             let until = at.min(self.next_check);
             let mut branching = self.branching.as_mut().filter(|_| until <= self.script.lasts);
             self.cluster.run_unless(until, step, |cluster| {
-                branching.as_mut().is_some_and(|branching| branching.strikes(&mut self.script, cluster, &self.faults))
+                triggers::have_fired(cluster)
+                    || branching
+                        .as_mut()
+                        .is_some_and(|branching| branching.strikes(&mut self.script, cluster, &self.faults))
             })?;
+            if triggers::have_fired(&self.cluster) {
+                break;
+            }
             let now = self.cluster.clock.now();
             if now < until {
                 self.due = schedule(&self.script).into_iter().filter(|(at, _)| *at >= now).collect();

@@ -9,7 +9,7 @@ use std::{
 use super::{history::Operation, own::Own, report::Report, requests, states::Change};
 use crate::{
     machine::fabric,
-    model::{Decision, Event, Violation},
+    model::{Decision, Event, KNOWN_FAILURE, Violation},
     oracle::{self, probes::Probes},
     script::{self, Script, branch::Coverage, recorded::Costs},
     trace::Keep,
@@ -109,35 +109,55 @@ pub struct Outcome {
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// The probes that fired.
+    #[doc(hidden)]
     pub probes: Probes,
     /// The custom conditions that were true at least once.
     pub reached: BTreeSet<String>,
     /// The results of requests.
+    #[doc(hidden)]
     pub requests: requests::Counts,
     /// The counts of updates.
+    #[doc(hidden)]
     pub updates: oracle::Counts,
     /// The datagram delivery counts.
+    #[doc(hidden)]
     pub datagrams: fabric::Counts,
     /// Data transfers and repair times, if requested.
+    #[doc(hidden)]
     pub report: Option<Report>,
     /// The states of machines and keys over time, if the events were kept.
+    #[doc(hidden)]
     pub states: Vec<Change>,
     /// The history of client reads and writes.
+    #[doc(hidden)]
     pub history: Vec<Operation>,
     /// What happened until the end of the script, before everything is healed; `None` if the run ended earlier.
+    #[doc(hidden)]
     pub costs: Option<Costs>,
     /// The decisions of the nodes, if they were kept.
+    #[doc(hidden)]
     pub decisions: Vec<Decision>,
     /// The script that repeats a run with branches.
+    #[doc(hidden)]
     pub branched: Option<Arc<Script>>,
 }
 
 impl Outcome {
+    /// Describes the failure of a built-in application, if that is listed as known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_failure(&self) -> Option<&str> {
+        self.reached.iter().map(String::as_str).find(|situation| situation.starts_with(KNOWN_FAILURE))
+    }
+
     /// Formats the summary line: `seed S scenario X: ok|VIOLATION ... virtual T wall T trace
     /// HASH`.
     #[must_use]
     pub fn line(&self) -> String {
-        let verdict = self.violation.as_ref().map_or_else(|| "ok".to_owned(), |found| format!("VIOLATION {found}"));
+        let verdict = self
+            .violation
+            .as_ref()
+            .map_or_else(|| self.known_failure().unwrap_or("ok").to_owned(), |found| format!("VIOLATION {found}"));
         let Self { seed, scenario, virtual_time, wall_time, hash, .. } = self;
         let virtual_s = virtual_time.as_secs_f64();
         let wall_s = wall_time.as_secs_f64();

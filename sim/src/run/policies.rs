@@ -105,7 +105,7 @@ impl Run {
 
     /// Checks the copies that nodes have just dropped, if nothing but restarts has happened since they started.
     fn no_trims_in_dispute(&self, now: Duration) -> Result<(), Violation> {
-        if !self.faults.are_restarts() || self.cluster.upgrade || self.script.data.disk_bytes.is_some() {
+        if !self.faults.are_restarts() || self.script.data.disk_bytes.is_some() {
             return Ok(());
         }
         let machines = &self.cluster.machines;

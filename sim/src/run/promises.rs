@@ -147,8 +147,8 @@ impl Run {
         let machines = &self.cluster.machines;
         let truth = self.cluster.oracle.truth();
         let is_calm = self.absences_since.is_some_and(|since| seen.now >= since + CALM);
-        // The version before this one, and etcd, forget claims with their node.
-        if !is_calm || self.cluster.upgrade || self.cluster.etcd.is_some() {
+        // Etcd forgets claims with their node.
+        if !is_calm || self.cluster.etcd.is_some() {
             self.checks.remembered.reset();
             return Ok(());
         }

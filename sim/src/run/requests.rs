@@ -152,7 +152,7 @@ impl Requests {
             is_cold: holders.is_empty(),
             answerable: None,
             hanging: 0,
-            upstream_waits: upstream_waits.filter(|_| holders.is_empty() && kind.is_read() && !cluster.upgrade),
+            upstream_waits: upstream_waits.filter(|_| holders.is_empty() && kind.is_read()),
             version: cluster.data.version(key),
             newest: self.newest(cluster, machine, key),
             known: known(cluster, machine, key, self.is_smooth),
@@ -492,8 +492,7 @@ impl Requests {
     /// A machine that has the version which clients of `machine` got last, and can answer directly.
     fn newest(&self, cluster: &Cluster, machine: usize, key: &Key) -> Option<usize> {
         let (ended, version) = self.read.get(&(machine, key.clone()))?;
-        // Nodes of the version before this one do not tell which data they have.
-        let calm = !cluster.upgrade && cluster.oracle.truth().calm_since.is_some();
+        let calm = cluster.oracle.truth().calm_since.is_some();
         let knows = cluster.machines[machine].started().is_some_and(|started| started < *ended);
         let has_it = |number: &usize| {
             cluster.data.version_at(*number, key) >= Some(*version)

@@ -33,8 +33,7 @@ pub(super) fn apply(script: &Script, faults: &mut Faults, cluster: &mut Cluster)
                 of_kind(SicknessKind::NoDns {}).filter(|sickness| is_present(sickness)).map(ip).collect();
             addresses.changes.clear();
             for change in of_kind(SicknessKind::NewAddress {}).filter(|sickness| sickness.at <= now.min(script.lasts)) {
-                let changes = addresses.changes.entry(ip(change)).or_default();
-                *changes = changes.wrapping_add(1);
+                addresses.change(ip(change));
             }
         });
     }
@@ -70,11 +69,7 @@ pub(super) fn judged(script: &Script) -> Vec<Sickness> {
         || cluster.client_new_keys > 0
         || node.update_queue < data.keys;
     let is_quick = (data.fetch_max + data.fetch_long + data.write_pause) * FETCH_SHARE <= node.request_patience;
-    if are_harmless && is_quick && !has_limits && !cluster.upgrade && !script.uses_dns() {
-        script.sicknesses.clone()
-    } else {
-        Vec::new()
-    }
+    if are_harmless && is_quick && !has_limits && !script.uses_dns() { script.sicknesses.clone() } else { Vec::new() }
 }
 
 /// Checks the response to a request for a key that exists.

@@ -112,7 +112,7 @@ fn news<K: Ord + Clone, S: PartialEq + Clone>(now: BTreeMap<K, S>, before: &mut 
 
 fn state_of(cluster: &Cluster, machine: &Machine, seen: Option<&NodeSeen>) -> MachineState {
     let counts = |other: &Machine| {
-        let member = seen.and_then(|seen| seen.view.member(&other.name));
+        let member = seen.and_then(|seen| seen.view.member(&other.node_name));
         member.is_some_and(|member| !matches!(member.state, MemberState::Dead | MemberState::Away))
     };
     let others = cluster.machines.iter().filter(|other| other.is_node && other.name != machine.name);

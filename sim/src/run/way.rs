@@ -61,9 +61,8 @@ pub(super) fn way(cluster: &Cluster, asked: usize, holder: usize, key: &Key) -> 
         (HoldingState::Ready, false) => {}
         _ => return None,
     }
-    // The version before this one passes nothing on.
     let passes_on = |relay: &&Machine| relay.is_node && settled(relay) && linked(asker, relay) && linked(relay, other);
-    cluster.machines.iter().filter(|_| !cluster.upgrade).find(passes_on).map(|_| Way::Relayed)
+    cluster.machines.iter().find(passes_on).map(|_| Way::Relayed)
 }
 
 /// A node that has had `key` and has run ever since `since`, as has that of machine `asked`.
@@ -95,8 +94,7 @@ pub(super) fn all_have(cluster: &Cluster, key: &Key, version: usize, since: Dura
 /// A machine of which the node of `machine` knows that it has the newest data of `key`, and which it can ask directly, with
 /// the least version that such machines have. `smooth`: links are either as good as usual or cut, and disks work.
 pub(super) fn known(cluster: &Cluster, machine: usize, key: &Key, smooth: bool) -> Option<(usize, usize)> {
-    // Nodes of the version before this one do not tell which data they have.
-    let quiet = smooth && !cluster.upgrade && cluster.oracle.truth().disturbed + RECONNECT <= cluster.clock.now();
+    let quiet = smooth && cluster.oracle.truth().disturbed + RECONNECT <= cluster.clock.now();
     let client = cluster.machines[machine].client().filter(|_| quiet)?;
     let holders: Vec<usize> = client.nodes_for_key(key).iter().map(|name| cluster.number(name.as_str())).collect();
     // No news arrives while etcd is full or late. A node then repeats an answer until that expires.

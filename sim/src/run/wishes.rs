@@ -40,8 +40,6 @@ pub(super) fn demanded(
     let data = &cluster.data;
     let named = |part: String| part.parse().ok();
     match kind {
-        // The version before this one does not know of demands.
-        _ if cluster.upgrade => None,
         K::HttpAtLeast => best.cloned(),
         K::HttpNewest => data.newest_part(key).and_then(named).zip(data.version(key)),
         K::HttpAwaited => data.first_change(key).and_then(named).map(|part| (part, 1)),

@@ -6,6 +6,7 @@
 //! for a while, because some properties can only be demanded of a calm cluster.
 
 mod actors;
+mod aimed;
 mod app;
 mod episodes;
 mod etcd;
@@ -13,6 +14,7 @@ mod faults;
 mod gaps;
 mod lasting;
 mod loads;
+mod one_fault;
 mod parts;
 mod power;
 mod sick;
@@ -32,7 +34,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 pub(crate) use self::app::{AppShape, draw_app};
 pub use self::{
     actors::draw_actors,
-    app::{Faults, draw_builtin},
+    app::{BuiltinShape, Faults, draw_builtin, draw_builtin_as},
     parts::{Shape, expand, value, value_of},
     power::draw_power,
     zones::add_zones,
@@ -92,8 +94,9 @@ pub(super) fn with_topics(seed: u64, shape: &Shape) -> (Script, Topics) {
     // One more choice does not change what else is drawn.
     let mut rng = StdRng::seed_from_u64(seed.rotate_left(16));
     let removes = script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Remove { .. }));
-    // The version before this one does not hear of removals.
-    script.cluster.upgrade = script.cluster.clients == 0 && !removes && rng.random_bool(0.4);
+    // Another draw would change the scripts by which planted bugs are found.
+    let is_drawn = script.cluster.clients == 0 && !removes;
+    script.cluster.upgrade = if is_drawn { rng.random_bool(0.4) } else { seed % 7 == 6 };
     if matches!(surroundings, Surroundings::One | Surroundings::Several) && rng.random_bool(0.2) {
         // Of mirrors, only git itself can tell in which state they were.
         let how = [Damage::Lost, Damage::Flipped, Damage::Misplaced][seed as usize % 3];

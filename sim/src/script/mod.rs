@@ -22,6 +22,7 @@ pub mod recorded;
 pub mod scenarios;
 pub mod shrink;
 mod sickness;
+mod trigger;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -32,6 +33,7 @@ pub use self::{
     fault::{Actor, Damage, Fault, FaultKind},
     read::ScriptError,
     sickness::{Sickness, SicknessKind},
+    trigger::{Trigger, TriggerKind, TriggerPoint},
 };
 use crate::model::Link;
 pub use crate::model::{Left, MACHINES_MAX, Name, RequestKind};
@@ -40,6 +42,10 @@ pub use crate::model::{Left, MACHINES_MAX, Name, RequestKind};
 pub const KEYS_MAX: usize = 100_000;
 /// Longest time with faults.
 pub const LASTS_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The time after a single fault has begun or ended, from which on every call at a healthy node succeeds. The longest step is the
+/// load timeout of a cache, 30 s.
+pub(crate) const RECOVERY: Duration = Duration::from_secs(35);
 
 /// The names of etcd's members, which faults of links may name beside the machines.
 pub const ETCD_MEMBERS: [&str; 3] = ["e1", "e2", "e3"];
@@ -83,6 +89,9 @@ pub struct Script {
     /// Nodes that are alive but cannot do their work.
     #[serde(rename = "sickness", skip_serializing_if = "Vec::is_empty")]
     pub sicknesses: Vec<Sickness>,
+    /// Faults that wait for an event of the application.
+    #[serde(rename = "trigger", skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<Trigger>,
     /// Requests, by time.
     #[serde(rename = "request", skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<Request>,
@@ -105,6 +114,7 @@ impl Default for Script {
             expect: Expect::default(),
             faults: Vec::new(),
             sicknesses: Vec::new(),
+            triggers: Vec::new(),
             requests: Vec::new(),
         }
     }
@@ -155,8 +165,7 @@ pub struct Cluster {
     pub client_new_keys: usize,
     /// The number of replicas that clients name in pins of keys; in those of patterns it is one more. 0: none.
     pub pin_replicas: usize,
-    /// Whether each node has this version or the one before, another one perhaps after each start.
-    /// Machines that only consume need this version everywhere.
+    /// Whether about half of the starts use the protocol and the capabilities of release 0.5.0.
     pub upgrade: bool,
     /// Whether QUIC runs without TLS, which saves time and memory with many nodes. Such a run shows nothing about
     /// certificates.
@@ -172,6 +181,10 @@ pub struct Cluster {
     /// The number of nodes, from the first, that get their zone only when they restart.
     #[serde(skip_serializing_if = "is_zero")]
     pub zoneless: usize,
+    /// Whether an application runs as in a Kubernetes Deployment. Its nodes have no data folder, and one seed name for all. After a
+    /// graceful stop or a lost disk, a node gets a new name and address.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pods: bool,
 }
 
 fn is_zero(count: &usize) -> bool {
@@ -206,6 +219,7 @@ impl Default for Cluster {
             ranges: false,
             zones: 0,
             zoneless: 0,
+            pods: false,
         }
     }
 }
@@ -426,7 +440,6 @@ impl Script {
         is_quick
             && !has_limits
             && self.network.bytes_per_second == 0
-            && !self.cluster.upgrade
             && self.faults.iter().all(|fault| lasts(&fault.kind))
             && !self.requests.iter().any(|request| request.what.is_update())
     }
@@ -464,6 +477,7 @@ impl Script {
     pub(crate) fn plan_until(&mut self, moment: Duration, heals: bool) {
         self.faults.retain(|fault| fault.at <= moment);
         self.sicknesses.retain(|sickness| sickness.at <= moment);
+        self.triggers.retain(|trigger| trigger.at <= moment);
         self.requests.retain(|request| request.at <= moment);
         for fault in self.faults.iter_mut().filter(|_| heals) {
             fault.lasts = fault.lasts.map(|lasts| lasts.min(moment - fault.at));

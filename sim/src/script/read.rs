@@ -131,17 +131,13 @@ impl Script {
     /// It cannot be run, with the reason.
     pub fn check(&self) -> Result<(), ScriptError> {
         let refuse = |field: &str, reason: String| Err(ScriptError::new(field, format!("{field}: {reason}")));
-        let Cluster { nodes, clients, later, etcd, upgrade, .. } = self.cluster;
+        let Cluster { nodes, clients, later, etcd, pods, .. } = self.cluster;
         if nodes == 0 || later >= nodes || nodes + clients > MACHINES_MAX {
             let reason = format!("must have 1 to {MACHINES_MAX} machines, including a node that runs from the start");
             return refuse("cluster", reason);
         }
-        if upgrade && clients > 0 {
-            return refuse(
-                "cluster.upgrade",
-                "cannot be combined with cluster.clients, because observers need the current version on all nodes"
-                    .into(),
-            );
+        if pods && self.uses_dns() {
+            return refuse("cluster.pods", "cannot be combined with no-dns or new-address".into());
         }
         if self.node.zone.is_some() {
             return refuse("node.zone", "use cluster.zones instead".into());
@@ -181,6 +177,12 @@ impl Script {
         let is_node = |name: &Name| name.starts_with('n') && machines.contains(name);
         if let Some(number) = self.sicknesses.iter().position(|sickness| !is_node(&sickness.node)) {
             return refuse(&format!("sickness.{number}.node"), "there is no such node".into());
+        }
+        if let Some(number) = self.triggers.iter().position(|it| it.kind.is_of_request() && it.on.is_of_actors()) {
+            return refuse(
+                &format!("trigger.{number}.kind"),
+                "only a read or a write can be delayed or disconnected".into(),
+            );
         }
         let is_nowhere = |(_, request): &(usize, &super::Request)| !machines.contains(&request.node);
         if let Some((number, request)) = self.requests.iter().enumerate().find(is_nowhere) {

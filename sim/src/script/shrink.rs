@@ -18,7 +18,10 @@ pub struct Size {
 /// The size of a script.
 #[must_use]
 pub fn size(script: &Script) -> Size {
-    Size { faults: script.faults.len() + script.sicknesses.len(), requests: script.requests.len() }
+    Size {
+        faults: script.faults.len() + script.sicknesses.len() + script.triggers.len(),
+        requests: script.requests.len(),
+    }
 }
 
 /// The smallest script found for which `fails` still holds. `fails` holds for `script`, whose
@@ -29,6 +32,7 @@ pub fn shrink(script: Script, fails: &mut dyn FnMut(&Script) -> bool) -> Script 
         let before = size(&script);
         script = minimize(script, |script| &mut script.faults, fails);
         script = minimize(script, |script| &mut script.sicknesses, fails);
+        script = minimize(script, |script| &mut script.triggers, fails);
         script = minimize(script, |script| &mut script.requests, fails);
         if size(&script) == before {
             return shorten(script, fails);
@@ -65,6 +69,8 @@ fn minimize<T: Clone>(
 /// Ends the script soon after the last thing that happens in it.
 fn shorten(script: Script, fails: &mut dyn FnMut(&Script) -> bool) -> Script {
     let ends = script.faults.iter().map(|fault| fault.at + fault.lasts.unwrap_or_default());
+    // The event of a trigger may come later once the code has changed.
+    let ends = ends.chain(script.triggers.iter().map(|_| script.lasts));
     let last = ends.chain(script.requests.iter().map(|request| request.at)).max().unwrap_or_default();
     let mut shorter = script.clone();
     shorter.lasts = script.lasts.min(last + Duration::from_secs(1));

@@ -96,7 +96,9 @@ impl Host {
                 return only(Err(format!("{TOO_MANY_CALLS}; the limit is {ACTOR_CALLS_MAX}").into()));
             };
             let (handled, mut outcome) = match self.deliver(&key, request).await {
-                Ok(Some(delivery)) => (delivery.handled(), delivery.outcome().inspect(move |_| drop(permit)).boxed()),
+                Ok(Some(delivery)) => {
+                    (delivery.handled(), self.outcome_of(delivery).inspect(move |_| drop(permit)).boxed())
+                }
                 Ok(None) => return only(Ok(Outcome::Elsewhere)),
                 Err(error) => return only(Err(error.into())),
             };
@@ -116,6 +118,16 @@ impl Host {
             only(Ok(Outcome::Delivered)).chain(rest.flatten_stream()).boxed()
         };
         outcomes.flatten_stream().boxed()
+    }
+
+    async fn outcome_of(self: Arc<Self>, delivery: Delivery) -> Result<Outcome, BoxError> {
+        let outcome = delivery.outcome().await;
+        if matches!(outcome, Ok(Outcome::Reply(_)))
+            && let Some(delay) = self.home.shared.context.world.before_reply(self.protocol.name())
+        {
+            delay.await;
+        }
+        outcome
     }
 
     /// Passes `request` to the instance, which is started if necessary. Returns `None` if it is not here.

@@ -38,7 +38,8 @@ pub(crate) use self::{
     members::{MemberNews, MemberSeen},
     refusal::Rejection,
     revision::{
-        ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_CONCERNS, REVISION_OLDEST, REVISION_PRESUMED, REVISION_VERSIONS,
+        ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_CONCERNS, REVISION_OLDEST, REVISION_PRESUMED,
+        REVISION_PREVIOUS_RELEASE, REVISION_VERSIONS,
     },
 };
 /// A record of an intent is its own wire form: it is plain data, made to travel.

@@ -6,6 +6,9 @@ pub(crate) const ALPN: &[u8] = b"datad/1";
 /// The revision of the messages below that this build speaks.
 pub(crate) const REVISION: u16 = 11;
 
+/// The revision of release 0.5.0, which the simulator runs beside this one.
+pub(crate) const REVISION_PREVIOUS_RELEASE: u16 = 10;
+
 /// The oldest revision that a node accepts in a hello: that of release 0.1.0.
 pub(crate) const REVISION_OLDEST: u16 = 5;
 

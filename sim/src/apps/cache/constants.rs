@@ -19,6 +19,9 @@ struct Replicated(BTreeSet<u8>);
 
 /// Returns whether the script has only one thing at a time that takes replicas away: a deployment, or the crash of one machine.
 pub(super) fn must_survive(script: &Script) -> bool {
+    if !script.triggers.is_empty() {
+        return false;
+    }
     let mut faults =
         script.faults.iter().map(|fault| &fault.kind).filter(|kind| !matches!(kind, FaultKind::Clock { .. }));
     let is_one_crash =

@@ -6,8 +6,8 @@ use std::{
 };
 
 use crate::env::{
-    Disturbance::{Crash, Machine, Members, Network, Pause},
-    Env,
+    Disturbance::{Crash, Etcd, Machine, Members, Network, Pause},
+    Env, FaultClass,
 };
 
 /// How long members may take to agree again after a fault.
@@ -42,7 +42,7 @@ pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began:
     }
     // A member that was skipped learns of it only from one that still runs.
     let is_binding = |invalidation: &&Invalidation| {
-        !env.had(&[Network, Pause], invalidation.began.saturating_sub(AFTERMATH))
+        !env.had(&[Network, Etcd, Pause], invalidation.began.saturating_sub(AFTERMATH))
             || !env.had(&[Machine(invalidation.machine)], invalidation.began.min(began.saturating_sub(AFTERMATH)))
     };
     invalidations.iter().rev().find(is_binding).map_or(0, |invalidation| invalidation.version)
@@ -50,18 +50,20 @@ pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began:
 
 /// Returns whether all members have agreed on each other since `since`.
 pub(super) fn is_cluster_calm(env: &Env, since: Duration) -> bool {
-    !env.had(&[Network, Pause, Crash], since.saturating_sub(AFTERMATH))
+    !env.had(&[Network, Etcd, Pause, Crash], since.saturating_sub(AFTERMATH))
         && !env.had(&[Members], since.saturating_sub(AFTERMATH / 4))
 }
 
 pub(super) fn is_database_calm(env: &Env, since: Duration) -> bool {
-    env.store().faults_since(since.saturating_sub(AFTERMATH)).next().is_none()
+    !env.had_since(FaultClass::Database, since.saturating_sub(AFTERMATH))
 }
 
 /// Returns whether a call that `began` then may fail.
 pub(super) fn may_fail(env: &Env, began: Duration, has_peers: bool) -> bool {
-    let store = env.store();
-    let sick: BTreeSet<_> = store.faults_since(began.saturating_sub(AFTERMATH)).map(|fault| &fault.node).collect();
+    let faults = env.connection().faults_since(began.saturating_sub(AFTERMATH));
+    let sick: BTreeSet<_> = faults.iter().map(|fault| &fault.node).collect();
     // One sick machine needs another one that runs.
-    sick.len() > 1 || (!sick.is_empty() && !has_peers) || env.had(&[Network, Pause], began.saturating_sub(AFTERMATH))
+    sick.len() > 1
+        || (!sick.is_empty() && !has_peers)
+        || env.had(&[Network, Etcd, Pause], began.saturating_sub(AFTERMATH))
 }

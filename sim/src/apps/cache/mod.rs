@@ -5,15 +5,18 @@
 //! | `rows` | values that change, expire and are invalidated |
 //! | `constants` | values that must survive their nodes, and more values than fit |
 //! | `types` | keys and values that gain a field |
+//! | `steady` | values that one fault must not cost |
 //! | `ledger` | none: it decides which guarantees apply to a call |
 
 mod constants;
 mod ledger;
 mod rows;
+mod steady;
 mod types;
 
 use std::sync::Arc;
 
+use super::availability;
 use crate::{
     env::{Application, Release, job},
     script::Script,
@@ -22,12 +25,18 @@ use crate::{
 pub(super) fn application(script: &Script) -> Application {
     let keeps_replicas = constants::must_survive(script);
     let refreshes = script.seed.is_some_and(|seed| seed.is_multiple_of(3));
+    let has_one_fault = availability::applies(script);
     let mut application = Application::new(Release {
         setup: Arc::new(move |node, env| {
+            let node = if has_one_fault { steady::setup(node) } else { node };
             constants::setup(types::setup(node, &env).cache(&rows::cache(&env, refreshes)), &env, keeps_replicas)
         }),
         workloads: vec![job(rows::read), job(rows::read), job(rows::write), job(types::read), job(constants::read)],
     });
     application.final_checks.push(job(rows::check_healed));
+    if has_one_fault {
+        application.current.workloads.push(job(steady::work));
+        application.final_checks.push(job(steady::check_loads));
+    }
     application
 }

@@ -8,10 +8,10 @@ use rand::{
     seq::{IndexedRandom, SliceRandom},
 };
 
-use super::parts::ms;
+use super::{aimed, one_fault, parts::ms};
 use crate::{
     model::Link,
-    script::{BuiltinApp, Cluster, Fault, FaultKind, Left, Name, Script, Sickness, SicknessKind},
+    script::{BuiltinApp, Cluster, ETCD_MEMBERS, Fault, FaultKind, Left, Name, Script, Sickness, SicknessKind},
 };
 
 /// The time in which the cluster forms, before the first fault.
@@ -22,11 +22,14 @@ const FORMING: Duration = Duration::from_secs(5);
 #[non_exhaustive]
 pub enum Faults {
     /// Deployments, crashes, pauses, partitions, bad links, wrong clocks, failing disks and a failing database. Each seed has some
-    /// of these kinds.
+    /// of these kinds. Some faults come just before or after a write or a reply.
     #[default]
     All,
     /// Only joins, graceful stops and rolling restarts.
     Deployments,
+    /// One broken machine, link or database connection at a time, to check that the others stay available; see
+    /// [`Env::is_healthy_since`](crate::Env::is_healthy_since). A run takes at least 70 simulated seconds.
+    OneAtATime,
 }
 
 /// What an application says about its scripts.
@@ -38,21 +41,59 @@ pub(crate) struct AppShape {
     pub(crate) faults: Faults,
     /// Whether every script has a rolling restart.
     pub(crate) has_upgrade: bool,
+    has_etcd: bool,
 }
 
 impl Default for AppShape {
     fn default() -> Self {
-        Self { machines: 3, lasts: Duration::from_secs(45), faults: Faults::All, has_upgrade: false }
+        Self { machines: 3, lasts: Duration::from_secs(45), faults: Faults::All, has_upgrade: false, has_etcd: false }
     }
+}
+
+/// What to draw for a built-in application.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct BuiltinShape {
+    /// Whether there is one fault at a time.
+    pub has_one_fault: bool,
+    /// Whether the nodes coordinate through etcd.
+    pub has_etcd: bool,
 }
 
 /// Returns the script of a seed for a built-in application.
 #[must_use]
 pub fn draw_builtin(app: BuiltinApp, seed: u64) -> Script {
+    draw_builtin_as(app, seed, BuiltinShape::default())
+}
+
+/// Like [`draw_builtin`], with another shape.
+#[must_use]
+pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Script {
     let rng = &mut StdRng::seed_from_u64(seed.rotate_left(43));
-    let faults = if rng.random_bool(0.15) { Faults::Deployments } else { Faults::All };
-    let shape = AppShape { machines: rng.random_range(3..=4), faults, ..AppShape::default() };
-    let mut script = Script { name: format!("{app:?}").to_lowercase(), app: Some(app), ..draw_app(seed, &shape) };
+    let faults = match rng.random_bool(0.15) {
+        _ if wanted.has_one_fault => Faults::OneAtATime,
+        true => Faults::Deployments,
+        false => Faults::All,
+    };
+    let shape =
+        AppShape { machines: rng.random_range(3..=4), faults, has_etcd: wanted.has_etcd, ..AppShape::default() };
+    let name = format!("{app:?}{}", if wanted.has_etcd { "-etcd" } else { "" }).to_lowercase();
+    let mut script = Script { app: Some(app), ..draw_timed(seed, &shape, name) };
+    if !wanted.has_one_fault {
+        vary_builtin(rng, &shape, &mut script);
+    }
+    if app != BuiltinApp::Packages {
+        script.cluster.pods = rng.random_bool(0.5);
+        script.cluster.upgrade = !wanted.has_one_fault && rng.random_bool(0.15);
+        // Most guarantees of caches and of actors in memory need a time without faults.
+        if faults == Faults::All && rng.random_bool(if app == BuiltinApp::Durable { 0.7 } else { 0.25 }) {
+            aimed::add(seed, &mut script);
+        }
+    }
+    script
+}
+
+fn vary_builtin(rng: &mut StdRng, shape: &AppShape, script: &mut Script) {
     if rng.random_bool(0.6) {
         // A retransmission lets a message arrive after several later ones on other links.
         script.network.loss = 0.04;
@@ -63,22 +104,40 @@ pub fn draw_builtin(app: BuiltinApp, seed: u64) -> Script {
         script.faults.retain(|fault| matches!(fault.kind, FaultKind::Join { .. }));
         script.faults.push(Fault { at: ms(rng, 10_000..30_000), lasts: Some(ms(rng, 1_000..10_000)), kind });
     }
-    script
 }
 
 /// Returns the script of a seed.
 pub(crate) fn draw_app(seed: u64, shape: &AppShape) -> Script {
+    let mut script = draw_timed(seed, shape, "app".to_owned());
+    // A deployment keeps the data folders, so that it loses nothing of a provider either.
+    script.cluster.pods = shape.faults != Faults::Deployments && StdRng::seed_from_u64(seed).random_bool(0.4);
+    if shape.faults == Faults::All {
+        aimed::add(seed, &mut script);
+    }
+    script
+}
+
+/// Returns a script whose faults come at fixed times.
+fn draw_timed(seed: u64, shape: &AppShape, name: String) -> Script {
     let mut rng = StdRng::seed_from_u64(seed.rotate_left(41));
     let script = Script {
-        name: "app".into(),
+        name,
         about: format!("drawn from seed {seed}"),
         seed: Some(seed),
         lasts: shape.lasts,
-        cluster: Cluster { nodes: shape.machines, plaintext: true, ..Cluster::default() },
+        cluster: Cluster { nodes: shape.machines, etcd: shape.has_etcd, plaintext: true, ..Cluster::default() },
         network: Link { latency: ms(&mut rng, 1..6), jitter: ms(&mut rng, 0..20), ..Link::default() },
         ..Script::default()
     };
     let mut draft = Draft { rng, script };
+    if shape.faults == Faults::OneAtATime {
+        one_fault::add(seed, &mut draft.rng, &mut draft.script);
+        if shape.has_upgrade {
+            let kind = FaultKind::Roll { nodes: draft.script.machines(), replicas: None, weight: None };
+            draft.script.faults.push(Fault { at: FORMING / 2, lasts: None, kind });
+        }
+        return draft.script;
+    }
     if shape.faults == Faults::Deployments || shape.has_upgrade || draft.rng.random_bool(0.4) {
         draft.deploy(shape.has_upgrade);
     }
@@ -89,6 +148,9 @@ pub(crate) fn draw_app(seed: u64, shape: &AppShape) -> Script {
         draft.sometimes(0.25, Draft::change_clock);
         draft.sometimes(0.15, Draft::break_disk);
         draft.sometimes(0.6, Draft::break_database);
+        if shape.has_etcd {
+            draft.sometimes(0.4, Draft::break_etcd);
+        }
     }
     draft.script.faults.sort_by_key(|fault| fault.at);
     draft.script
@@ -158,6 +220,14 @@ impl Draft {
             3 => FaultKind::Cut { from, to, one_way: true },
             _ => FaultKind::Cut { from, to, one_way: false },
         };
+        self.add(kind);
+    }
+
+    fn break_etcd(&mut self) {
+        let members = ETCD_MEMBERS.map(Name::from).to_vec();
+        let node = self.machine();
+        let kind =
+            if self.rng.random() { FaultKind::EtcdDown { members } } else { FaultKind::cut_off(&node, members, false) };
         self.add(kind);
     }
 

@@ -129,11 +129,9 @@ fn missed(plan: &mut Plan<'_>) {
 /// A node gets what must not be done twice, and its answers are lost.
 fn no_answer(plan: &mut Plan<'_>) {
     let keys = plan.held_keys(8, 2);
-    // Nodes of the version before this one take no messages.
-    let message = if plan.script.cluster.upgrade { K::Once } else { K::Message };
     plan.fault(0..8_000, FaultKind::cut_off(&plan.nodes[0], plan.script.machines(), true));
     for node in plan.nodes.clone() {
-        for what in [K::Once, message] {
+        for what in [K::Once, K::Message] {
             plan.ask_at(&node, &keys, 0..300, what);
         }
     }

@@ -11,7 +11,6 @@ use super::{
 };
 
 pub(super) fn missed(rng: &mut StdRng, script: &mut Script) {
-    // Not with nodes of the version before this one, which do not tell how old their data is.
     script.cluster.clients = 1;
     script.data.keys = rng.random_range(6..14);
     script.data.value_bytes_max = [4_000, 1_000_000][rng.random_range(0..2)];

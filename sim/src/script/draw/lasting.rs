@@ -35,7 +35,6 @@ struct Plan<'a> {
 }
 
 pub(super) fn draw(rng: &mut StdRng, script: &mut Script) {
-    // Not with nodes of the version before this one, which keep fewer promises.
     script.cluster.clients = 1;
     let fetch_max = ms(rng, 100..800);
     script.data =

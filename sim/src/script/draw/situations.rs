@@ -19,7 +19,6 @@ const KEYS: usize = 34;
 type Situation = fn(&mut StdRng, &mut Script, Duration);
 
 pub(super) fn several(rng: &mut StdRng, script: &mut Script) {
-    // Not with nodes of the version before this one, which do not tell how old their data is.
     script.cluster.clients = 1;
     script.data = Data { keys: KEYS, placed: false, value_bytes_max: 4_000, ..script.data.clone() };
     script.data.fetch_max = ms(rng, 300..1_500);

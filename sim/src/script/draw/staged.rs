@@ -261,7 +261,6 @@ fn restarts(rng: &mut StdRng, script: &mut Script) {
 
 /// Small values that are on their owners, an upstream that answers at once, and few requests.
 fn quick(script: &mut Script, keys: usize) {
-    // Not with nodes of the version before this one, which keep fewer promises.
     script.cluster.clients = 1;
     let fetch_max = Duration::from_millis(200);
     script.data = Data { keys, placed: true, missing: 0, value_bytes_max: 4_000, fetch_max, ..Data::default() };

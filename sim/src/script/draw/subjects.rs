@@ -326,7 +326,6 @@ fn departures(rng: &mut StdRng, script: &mut Script) {
 }
 
 fn half_updated(rng: &mut StdRng, script: &mut Script) {
-    // Not with nodes of the version before this one, which do not tell how old their data is.
     script.cluster.clients = 1;
     script.data.keys = rng.random_range(8..24);
     script.data.value_bytes_max = 200_000;

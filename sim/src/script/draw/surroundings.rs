@@ -284,8 +284,6 @@ fn newest(rng: &mut StdRng, script: &mut Script) {
 
 /// Many requests go to the programs of nodes. In half of the scripts, nodes only come and go as their operator wants.
 fn to_programs(rng: &mut StdRng, script: &mut Script) {
-    // Nodes of the version before this one take no messages.
-    script.cluster.upgrade = false;
     if rng.random_bool(0.5) {
         script.faults.retain(|fault| matches!(fault.kind, FaultKind::Join { .. }));
         let nodes = faults::nodes(script);

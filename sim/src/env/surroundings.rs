@@ -1,0 +1,116 @@
+//! What outlives the processes of a run: the database, the services and the records of the test.
+
+use std::{
+    any::{Any, TypeId},
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64},
+    },
+    time::Duration,
+};
+
+use rand::{SeedableRng, rngs::StdRng};
+
+use super::{
+    connection::Connection,
+    disturbances::{Disturbance, Disturbances},
+    store::Store,
+    transaction::Rows,
+};
+use crate::{
+    machine::panics,
+    model::{Clock, Violation},
+    script::Script,
+    trace::Trace,
+};
+
+pub(crate) struct Surroundings {
+    pub(crate) connection: Connection,
+    /// The state of each service, in a `Mutex`.
+    pub(crate) services: BTreeMap<String, Arc<dyn Any + Send + Sync>>,
+    /// Whether any workload has started.
+    pub(crate) has_worked: AtomicBool,
+    pub(super) rows: Arc<Mutex<Rows>>,
+    pub(super) clock: Clock,
+    pub(super) trace: Trace,
+    pub(super) rng: Mutex<StdRng>,
+    pub(super) last_id: AtomicU64,
+    pub(super) records: ByType,
+    pub(super) reached: Mutex<BTreeSet<String>>,
+    pub(super) disturbances: Mutex<Disturbances>,
+    /// From when on the calls of each healthy machine have to succeed.
+    pub(super) healthy_from: Mutex<BTreeMap<usize, Duration>>,
+    pub(super) violation: Mutex<Option<Violation>>,
+}
+
+impl Surroundings {
+    pub(crate) fn new(script: &Script, mut rng: StdRng, clock: Clock, trace: Trace) -> Self {
+        Self {
+            connection: Connection::new(script, StdRng::from_rng(&mut rng), clock.clone(), trace.clone()),
+            services: BTreeMap::new(),
+            has_worked: AtomicBool::new(false),
+            rows: Arc::default(),
+            clock,
+            trace,
+            rng: rng.into(),
+            last_id: AtomicU64::new(0),
+            records: ByType::default(),
+            reached: Mutex::default(),
+            disturbances: Mutex::default(),
+            healthy_from: Mutex::default(),
+            violation: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn store(&self) -> Store {
+        Store { rows: self.rows.clone(), connection: self.connection.clone() }
+    }
+
+    pub(crate) fn observe(&self, present: Vec<Disturbance>, healthy_from: BTreeMap<usize, Duration>) {
+        lock(&self.disturbances).observe(self.clock.now(), present);
+        *lock(&self.healthy_from) = healthy_from;
+    }
+
+    pub(crate) fn take_record<T: Default + Send + 'static>(&self) -> T {
+        std::mem::take(&mut lock(&self.records.get_or_insert(Mutex::<T>::default)))
+    }
+
+    /// Drops the records, which may refer to this.
+    pub(crate) fn clear(&self) {
+        self.records.clear();
+    }
+
+    pub(crate) fn verdict(&self) -> Result<(), Violation> {
+        lock(&self.violation).take().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn reached(&self) -> BTreeSet<String> {
+        lock(&self.reached).clone()
+    }
+}
+
+/// One value of each type, in the order of their creation. The order of type ids differs between builds.
+#[derive(Default)]
+pub(super) struct ByType(Mutex<Vec<(TypeId, Arc<dyn Any + Send + Sync>)>>);
+
+impl ByType {
+    pub(super) fn get_or_insert<T: Send + Sync + 'static>(&self, create: impl FnOnce() -> T) -> Arc<T> {
+        if let Some((_, value)) = lock(&self.0).iter().find(|(id, _)| *id == TypeId::of::<T>()) {
+            return value.clone().downcast().expect("a value is stored under its type");
+        }
+        let value = Arc::new(create());
+        lock(&self.0).push((TypeId::of::<T>(), value.clone()));
+        value
+    }
+
+    pub(super) fn clear(&self) {
+        let values = std::mem::take(&mut *lock(&self.0));
+        values.into_iter().rev().for_each(panics::discard);
+    }
+}
+
+/// Ignores poisoning, so that only the application's own panic is reported.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
