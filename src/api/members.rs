@@ -53,6 +53,9 @@ pub struct Member {
     /// Whether it is an observer, which stores no keys.
     #[serde(default)]
     pub observer: bool,
+    /// Whether it keeps nothing on disk and is not expected back once it is gone, like an application's pod.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disposable: bool,
     /// Whether its kind of provider differs from the reporting node's.
     #[serde(default)]
     pub serves_other: bool,
@@ -72,10 +75,19 @@ pub struct Member {
     pub only_there: Option<u64>,
 }
 
+impl Member {
+    /// Returns whether it is dead and expected back.
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        self.state == "dead" && !self.disposable
+    }
+}
+
 impl From<MemberStatus> for Member {
     fn from(status: MemberStatus) -> Self {
         let MemberStatus { member, keys, load, only_there } = status;
         Self {
+            disposable: member.is_disposable(),
             name: member.name,
             incarnation: member.incarnation,
             address: member.address,

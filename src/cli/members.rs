@@ -61,6 +61,8 @@ pub(super) async fn members(members: &Members) -> Result<(), Failure> {
                 member.name.to_string(),
                 if member.degraded.is_some() {
                     format!("{}, degraded", member.state)
+                } else if member.disposable {
+                    format!("{}, disposable", member.state)
                 } else {
                     member.state.to_string()
                 },

@@ -206,7 +206,7 @@ fn summary(snapshot: &Snapshot) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     if let Some(status) = &snapshot.status {
         let dead: Vec<_> =
-            snapshot.members.iter().filter(|one| one.state == "dead").map(|one| one.name.as_str()).collect();
+            snapshot.members.iter().filter(|one| one.is_missing()).map(|one| one.name.as_str()).collect();
         let state = match status.converged {
             false => "converging",
             true if dead.is_empty() && !snapshot.findings.iter().any(Finding::is_problem) => "converged",

@@ -137,6 +137,9 @@ impl Client {
     /// awaits repair.
     fn waiting_for(&self, max_replicas: usize) -> Vec<Explained> {
         let mut waiting_for = self.shared.lifecycle.lacking(&self.shared.lookup.view.load());
+        if self.is_only_replica() {
+            waiting_for.retain(|(cause, _)| *cause != Obstacle::OwnAddress);
+        }
         let keeps = |member: &Member| member.is_eligible();
         if waiting_for.is_empty() && !self.shared.lookup.view.load().alive().any(keeps) {
             let what =
@@ -168,6 +171,15 @@ impl Client {
             ));
         }
         waiting_for
+    }
+
+    /// Returns whether this is a disposable node that has joined, and that all seeds lead to, as after a scale-down.
+    fn is_only_replica(&self) -> bool {
+        let lifecycle = &self.shared.lifecycle;
+        let view = self.shared.lookup.view.load();
+        let is_disposable = view.member(view.me()).is_some_and(Member::is_disposable);
+        let has_joined = *lifecycle.joined().borrow();
+        is_disposable && has_joined && lifecycle.seeds.load().iter().all(|seed| seed.is_self())
     }
 
     /// Counts the under-replicated pinned keys.

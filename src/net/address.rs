@@ -47,3 +47,31 @@ impl OwnAddress {
         self.postponed_peer.load().as_deref().copied()
     }
 }
+
+/// Explains why a socket that is bound to `local` cannot send to `peer`, if their address families are the reason.
+pub(super) fn family_mismatch(local: SocketAddr, peer: SocketAddr) -> Option<String> {
+    let (own, theirs) = match (local.ip().to_canonical(), peer.ip().to_canonical()) {
+        (IpAddr::V4(_), IpAddr::V6(_)) => ("IPv4", "IPv6"),
+        (IpAddr::V6(own), IpAddr::V4(_)) if !own.is_unspecified() => ("IPv6", "IPv4"),
+        _ => return None,
+    };
+    let port = local.port();
+    Some(format!(
+        "it has an {theirs} address, but this node listens only on {own} ({local}); set `listen` to [::]:{port}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_ipv6_wildcard_reaches_both_families() {
+        let mismatch = |local: &str, peer: &str| family_mismatch(local.parse().unwrap(), peer.parse().unwrap());
+        assert!(mismatch("0.0.0.0:7", "[fd00::2]:1").unwrap().contains("only on IPv4 (0.0.0.0:7)"));
+        assert!(mismatch("[fd00::1]:7", "10.0.0.2:1").unwrap().contains("only on IPv6"));
+        assert_eq!(mismatch("[::]:7", "10.0.0.2:1"), None);
+        assert_eq!(mismatch("[::]:7", "[fd00::2]:1"), None);
+        assert_eq!(mismatch("10.0.0.1:7", "10.0.0.2:1"), None);
+    }
+}

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{
+    address::family_mismatch,
     endpoint::Net,
     errors::{DialError, code},
     identity,
@@ -45,6 +46,12 @@ impl Net {
     pub(crate) fn is_connected(&self, address: SocketAddr) -> bool {
         let slots = self.slots.lock().expect("no panic under this lock");
         matches!(slots.get(&address), Some(ConnectionState::Up(peer)) if peer.is_open())
+    }
+
+    /// Returns whether this node has dialled `address`, so far without success.
+    pub(crate) fn has_dialled(&self, address: SocketAddr) -> bool {
+        let slots = self.slots.lock().expect("no panic under this lock");
+        matches!(slots.get(&address), Some(ConnectionState::Dialling(_) | ConnectionState::Down { .. }))
     }
 
     /// The peer at `address`, dialled if need be. With `expected`, a peer of another name is an
@@ -83,6 +90,7 @@ impl Net {
             });
         }
         if self.address.postpones(address) {
+            self.check_family(address)?;
             let reason = "this machine has no route to it yet".into();
             return Err(DialError::Unreachable { address, cause: Obstacle::Timeout, reason });
         }
@@ -104,6 +112,15 @@ impl Net {
         let dial = task.map(|ended| ended.unwrap_or(Err(DialError::Stopping))).boxed().shared();
         slots.insert(address, ConnectionState::Dialling(dial.clone()));
         Ok(Err(dial))
+    }
+
+    /// Fails if the socket cannot send to the address family of `address`.
+    fn check_family(&self, address: SocketAddr) -> Result<(), DialError> {
+        match self.endpoint.local_addr().ok().and_then(|local| family_mismatch(local, address)) {
+            // The least specific cause: if a seed has both families, the failure in the usable one says more.
+            Some(reason) => Err(DialError::Unreachable { address, cause: Obstacle::Other, reason }),
+            None => Ok(()),
+        }
     }
 
     async fn dial(self: Arc<Self>, address: SocketAddr, failures: u32) -> Result<Arc<Peer>, DialError> {
@@ -168,6 +185,7 @@ impl Net {
     }
 
     async fn handshake(&self, address: SocketAddr) -> Result<Arc<Peer>, DialError> {
+        self.check_family(address)?;
         let unreachable = |(cause, reason)| DialError::Unreachable { address, cause, reason };
         // The name in the TLS hello is not the one that is verified: see identity.rs.
         let mut connecting = self
@@ -290,6 +308,7 @@ impl Net {
         if matches!(slots.get(&address), Some(ConnectionState::Up(kept)) if Arc::ptr_eq(kept, peer)) {
             slots.remove(&address);
             if said_goodbye(&peer.connection) {
+                let _ = self.goodbyes.send((peer.name.clone(), peer.incarnation));
                 // Until the node connects again by itself, a failed dial to it is not worth a
                 // warning.
                 let error = DialError::Unreachable { address, cause: Obstacle::Other, reason: "it has stopped".into() };

@@ -1,14 +1,14 @@
 //! Asks the members about their readiness, seeds, failed handshakes and certificates.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 
 use super::readiness;
 use crate::{
     core::{
-        health::{Concern, Finding, Topic, concern_findings},
-        membership::lone_start_delay,
+        health::{Concern, Finding, Topic, concern_findings, has_departed},
+        membership::{Explained, Obstacle, lone_start_delay},
     },
     key::NodeName,
     net::wire::calls::{Concerns, ConcernsReport},
@@ -16,6 +16,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Short enough that a silent name server does not cost the whole report.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the findings of this node and of all members that reply. The health check reports those that do not.
 pub(crate) fn check(shared: &Shared) -> BoxFuture<'_, Vec<Finding>> {
@@ -61,7 +63,7 @@ pub(crate) async fn report(shared: &Shared, call: &Concerns) -> ConcernsReport {
 async fn own(shared: &Shared) -> Vec<Concern> {
     let mut concerns = shared.lifecycle.certificates.concerns();
     concerns.extend(shared.lifecycle.seeds.load().iter().filter_map(Concern::of_seed));
-    for (address, failure) in shared.peers.net.failures.recent() {
+    for (address, failure) in failed_handshakes(shared).await {
         concerns.extend(Concern::of_handshake(&shared.lookup.view.load(), address, failure));
     }
     concerns.extend(shared.routing.fallbacks.concerns(shared.context.uptime()));
@@ -71,4 +73,33 @@ async fn own(shared: &Shared) -> Vec<Concern> {
         concerns.push(Concern::new(topic, format!("not ready; waiting for {missing}")));
     }
     concerns
+}
+
+/// Returns the recent failed handshakes, except this node's probes of departed members, which are expected to fail.
+async fn failed_handshakes(shared: &Shared) -> Vec<(SocketAddr, Explained)> {
+    let net = &shared.peers.net;
+    let view = shared.lookup.view.snapshot();
+    let mut failures = Vec::new();
+    let mut probes = Vec::new();
+    for (address, (cause, reason)) in net.failures.recent() {
+        let is_member = view.members().any(|member| member.address == address && !has_departed(member));
+        if is_member || cause == Obstacle::NameInUse || !net.has_dialled(address) {
+            failures.push((address, (cause, reason)));
+        } else {
+            probes.push((address, (cause, reason)));
+        }
+    }
+    if !probes.is_empty() {
+        let seeds = seed_addresses(shared).await;
+        failures.extend(probes.into_iter().filter(|(address, _)| seeds.contains(address)));
+    }
+    failures
+}
+
+async fn seed_addresses(shared: &Shared) -> Vec<SocketAddr> {
+    let mut lookups = Vec::new();
+    for seed in &shared.context.config.seeds {
+        lookups.push(tokio::time::timeout(LOOKUP_TIMEOUT, shared.context.world.resolve(seed)));
+    }
+    join_all(lookups).await.into_iter().flatten().flatten().flatten().collect()
 }

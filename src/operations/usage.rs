@@ -12,6 +12,7 @@ use tracing::debug;
 
 use crate::{
     core::{
+        health::has_departed,
         membership::{Member, MemberState},
         served::ServiceReport,
         usage::{Counts, MINUTE_MS, MINUTES, Report, SourceReport},
@@ -39,6 +40,7 @@ pub(crate) async fn collect(shared: &Shared) -> Collected {
     let view = shared.lookup.view.snapshot();
     let deadline = Instant::now() + COLLECT_TIMEOUT;
     let others = view.members().filter(|member| member.name != *view.me() && !member.observer);
+    let others = others.filter(|member| !has_departed(member));
     let others: Vec<Member> = others.filter(|member| member.state != MemberState::Left).cloned().collect();
     let asked = stream::iter(others).map(|member| async move { (ask(shared, &member, deadline).await, member.name) });
     let mut responses = asked.buffer_unordered(CONCURRENCY);

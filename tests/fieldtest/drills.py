@@ -225,6 +225,13 @@ def duplicate_name(lab: Lab) -> None:
     until_named(first, "two nodes have one name")
 
 
+def wrong_family(lab: Lab) -> None:
+    rack = Rack(lab, 3, is_ipv6=True)
+    rack.start_name_server()
+    rack.machines[0].start("--listen=0.0.0.0:8401")
+    until_named(rack.machines[0], "listens only on IPv4")
+
+
 DRILLS: dict[str, Callable[[Lab], None]] = {
     "two of five return": partial_return,
     "late DNS": late_dns,
@@ -241,6 +248,7 @@ DRILLS: dict[str, Callable[[Lab], None]] = {
     "an expired certificate": certificate,
     "a missed key rotation": missed_rotation,
     "two nodes with one name": duplicate_name,
+    "IPv6 seeds for an IPv4 socket": wrong_family,
 }
 
 

@@ -27,7 +27,7 @@ pub(super) fn advice(cause: Obstacle) -> &'static str {
         Obstacle::NoStorage => "start a node with a --weight above 0",
         Obstacle::DiskSpace => "add disk space or a node, or unpin some keys",
         Obstacle::Replicas => "add a node, or lower --replicas",
-        _ => "see the node's log for the cause",
+        _ => "correct what this message names; the node's log has the details",
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
         note(format!("{}: {trouble}", status.node), advice(status.cause_of(trouble)));
     }
     let is_cut_off = !status.seeds.is_empty() && status.members <= 1;
-    let lacks_members = is_cut_off || members.iter().any(|member| member.state == "dead");
+    let lacks_members = is_cut_off || members.iter().any(Member::is_missing);
     for missing in &status.waiting_for {
         if lacks_members && status.cause_of(missing) == Obstacle::Replicas {
             // This is only the effect, and fewer replicas would be the wrong remedy.
@@ -92,7 +92,7 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
         };
         note(wrong, advice);
     }
-    let gone: Vec<&str> = names(members, |member| member.state == "dead");
+    let gone: Vec<&str> = names(members, Member::is_missing);
     if !gone.is_empty() {
         let (verb, advice) = match gone.len() {
             1 => (
@@ -113,7 +113,8 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
             "allow UDP between the two nodes in both directions, and check --advertise on the one that does not respond",
         );
     }
-    let versions: BTreeSet<&str> = members.iter().filter_map(|member| member.version.as_deref()).collect();
+    let current = members.iter().filter(|member| !has_departed(member));
+    let versions: BTreeSet<&str> = current.filter_map(|member| member.version.as_deref()).collect();
     if versions.len() > 1 {
         let versions: Vec<&str> = versions.into_iter().collect();
         note(format!("members run different versions: {}", versions.join(", ")), "finish the upgrade");
@@ -133,6 +134,10 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
     }
     found.extend(reported(status));
     found
+}
+
+fn has_departed(member: &Member) -> bool {
+    member.disposable && matches!(&*member.state, "left" | "dead")
 }
 
 fn names(members: &[Member], are: impl Fn(&Member) -> bool) -> Vec<&str> {
@@ -188,6 +193,14 @@ mod tests {
             let found = found(status, member);
             assert_eq!(found.len(), 1, "{found:?}");
             assert!(words.iter().all(|word| found[0].contains(word)), "{found:?} lacks one of {words:?}");
+        }
+    }
+
+    #[test]
+    fn a_departed_disposable_member_is_no_problem() {
+        for state in ["left", "dead"] {
+            let member = json!({ "state": state, "disposable": true, "version": "0.0.9" });
+            assert_eq!(found(json!({}), member), Vec::<String>::new());
         }
     }
 }

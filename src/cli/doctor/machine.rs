@@ -137,7 +137,8 @@ pub(super) async fn reach(what: &str, url: &str) -> Option<Finding> {
     if host.contains(ANY_KEY) || !matches!(url.scheme(), "http" | "https") {
         return None;
     }
-    let connected = tokio::time::timeout(ORIGIN_TIMEOUT, TcpStream::connect((host.as_str(), port))).await;
+    // An IPv6 host is in brackets, which the resolver accepts only together with a port.
+    let connected = tokio::time::timeout(ORIGIN_TIMEOUT, TcpStream::connect(format!("{host}:{port}"))).await;
     let error = match connected {
         Ok(Ok(_)) => return None,
         Ok(Err(error)) => error.to_string(),
@@ -165,9 +166,10 @@ pub(super) fn look_at_ports(plan: &Plan) -> Vec<Finding> {
 fn advertised(plan: &Plan) -> Option<Finding> {
     let address = plan.config.advertise.filter(|address| UdpSocket::bind((address.ip(), 0)).is_err())?;
     let arrives = || {
+        let any: SocketAddr = if address.is_ipv4() { ([0; 4], 0).into() } else { ([0; 16], 0).into() };
         let here = UdpSocket::bind(plan.config.listen).ok()?;
         here.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
-        let from = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
+        let from = UdpSocket::bind(any).ok()?;
         (0..3).find_map(|_| {
             from.send_to(b"datad", address).ok()?;
             here.recv(&mut [0; 8]).ok()
@@ -195,5 +197,13 @@ mod tests {
         assert_eq!(space(here, &disk(50, 50), 0.9), None);
         assert!(space(here, &disk(5, 50), 0.9).unwrap().wrong.contains("95 % full"));
         assert!(space(here, &disk(50, 1), 0.9).unwrap().wrong.contains("inodes"));
+    }
+
+    #[tokio::test]
+    async fn an_origin_at_an_ipv6_address_is_reached() {
+        // The machine may lack IPv6.
+        let Ok(origin) = TcpListener::bind("[::1]:0") else { return };
+        let url = format!("http://{}/files", origin.local_addr().unwrap());
+        assert_eq!(reach("the origin", &url).await, None);
     }
 }

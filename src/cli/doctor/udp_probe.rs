@@ -11,7 +11,7 @@ use datad_gossip::{
     Obstacle,
     api::{Member, Status},
 };
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::join_all, stream};
 use quinn::udp::{UdpSockRef, UdpSocketState};
 use tokio::net::{UdpSocket, lookup_host};
 
@@ -44,10 +44,8 @@ pub(super) async fn check(status: &mut Status, members: &[Member]) -> Vec<Findin
         let Some(reason) = seed.reason.as_deref().filter(|reason| status.cause_of(reason) == Obstacle::Timeout) else {
             continue;
         };
-        let address = lookup_host(&seed.address).await.ok().and_then(|mut addresses| addresses.next());
-        if let Some(address) = address
-            && way(address).await == Reachability::SmallOnly
-        {
+        let addresses = lookup_host(&seed.address).await.into_iter().flatten().collect();
+        if any_drops_large_packets(addresses).await {
             for missing in status.waiting_for.iter_mut().filter(|missing| missing.contains(reason)) {
                 *missing = missing.replace(reason, "only small packets arrive there");
                 status.causes.insert(missing.clone(), Obstacle::Mtu);
@@ -73,6 +71,11 @@ pub(super) async fn check(status: &mut Status, members: &[Member]) -> Vec<Findin
         found.push(Finding::new(wrong, advice));
     }
     found
+}
+
+/// Probes the addresses of one seed. The first may well be this node's own, or that of a node that is gone.
+async fn any_drops_large_packets(addresses: Vec<SocketAddr>) -> bool {
+    join_all(addresses.into_iter().take(CONCURRENCY).map(way)).await.contains(&Reachability::SmallOnly)
 }
 
 async fn way(to: SocketAddr) -> Reachability {
@@ -103,4 +106,32 @@ async fn is_answered(to: SocketAddr, packet: &[u8]) -> io::Result<bool> {
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Starts a server that answers packets of up to `bytes_max`.
+    async fn responder(bytes_max: usize) -> SocketAddr {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut packet = [0; LARGE_BYTES];
+            while let Ok((bytes, from)) = socket.recv_from(&mut packet).await {
+                if bytes <= bytes_max {
+                    socket.send_to(b"reply", from).await.unwrap();
+                }
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_small_mtu_is_found_at_any_address_of_a_seed() {
+        let open = responder(LARGE_BYTES).await;
+        let narrow = responder(SMALL_BYTES).await;
+        assert!(!any_drops_large_packets(vec![open]).await);
+        assert!(any_drops_large_packets(vec![open, narrow]).await);
+    }
 }

@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::finding::{Finding, Severity};
+use super::{
+    finding::{Finding, Severity},
+    members::has_departed,
+};
 use crate::{
     core::membership::{Explained, Obstacle, SeedStatus, View},
     key::NodeName,
@@ -85,7 +88,8 @@ impl Concern {
 
     /// Describes a failed handshake with `address`, unless other findings cover it.
     pub(crate) fn of_handshake(view: &View, address: SocketAddr, (cause, reason): Explained) -> Option<Self> {
-        let member = view.members().find(|member| member.address == address);
+        let is_listed = view.members().any(|member| member.address == address);
+        let member = view.members().find(|member| member.address == address && !has_departed(member));
         let peer = member.map_or_else(|| address.to_string(), |member| format!("{} at {address}", member.name));
         let (topic, text) = match cause {
             Obstacle::ClusterKey => {
@@ -97,7 +101,7 @@ impl Concern {
             Obstacle::NameInUse => {
                 (Topic::DuplicateName, format!("two nodes have one name: {address} cannot join, because {reason}"))
             }
-            Obstacle::Timeout if member.is_none() => (Topic::SilentSeed, format!("{peer} does not answer over UDP")),
+            Obstacle::Timeout if !is_listed => (Topic::SilentSeed, format!("{peer} does not answer over UDP")),
             _ => return None,
         };
         Some(Self::new(topic, text))

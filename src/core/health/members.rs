@@ -16,6 +16,9 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
     for member in view.members().filter(|member| !member.observer) {
         let mut about = About { name: &member.name, findings: &mut findings };
         about.state(member);
+        if has_departed(member) {
+            continue;
+        }
         let is_unreachable = reports(responses).any(|(_, report)| report.unreachable.contains(&member.name));
         let is_loopback = |member: &Member| member.address.ip().is_loopback();
         if is_unreachable && is_loopback(member) && !view.alive().all(is_loopback) {
@@ -29,12 +32,18 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
             }
             Some(Response::Failed(error)) => {
                 let advice = "check that it runs, and that the network passes UDP in both directions";
-                about.add(Severity::Error, "unresponsive", &format!("does not respond: {error}"), advice);
+                let severity = if member.is_disposable() { Severity::Warning } else { Severity::Error };
+                about.add(severity, "unresponsive", &format!("does not respond: {error}"), advice);
             }
             Some(Response::Unavailable { .. }) | None => {}
         }
     }
     findings
+}
+
+/// Returns whether a member is gone, and nobody waits for it. Its address may already belong to another process.
+pub(crate) fn has_departed(member: &Member) -> bool {
+    member.is_disposable() && !member.state.is_alive()
 }
 
 pub(crate) fn ignores_deny_rules(name: &NodeName) -> Finding {
@@ -58,6 +67,13 @@ impl About<'_> {
     fn state(&mut self, member: &Member) {
         let restart = "restart it, or remove it if it will not return (members --remove NAME)";
         match (member.state, &member.degraded) {
+            (MemberState::Dead, _) if member.is_disposable() => {
+                let advice = "it is disposable, and will be unlisted; if it runs, allow UDP to and from it";
+                self.add(Severity::Note, "disposable_dead", "has crashed or is cut off", advice);
+            }
+            (MemberState::Away | MemberState::Leaving, _) if member.is_disposable() => {
+                self.add(Severity::Pending, "stopped", "is stopping", "wait for it to hand off its actors");
+            }
             (MemberState::Dead, _) => {
                 let advice = "restart it, or remove it if it will not return (members --remove NAME); if it runs, allow UDP to and from it";
                 self.add(Severity::Error, "dead", "is dead", advice);

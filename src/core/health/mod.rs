@@ -21,7 +21,7 @@ pub use self::{
 pub(crate) use self::{
     certificates::Expiries,
     concerns::{Concern, Topic, concern_findings},
-    members::ignores_deny_rules,
+    members::{has_departed, ignores_deny_rules},
     queues::queue_finding,
     report::{Report, Response, Responses},
     requests::WINDOW_MINUTES,
