@@ -12,7 +12,7 @@ from pathlib import Path
 
 from . import __doc__ as description
 from . import bulk, burst, busy, control, drills, guides, memory, offline, overhead, references, situations, soak
-from . import fallbacks, history, speed, upgrade
+from . import fallbacks, history, pods, speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -42,11 +42,12 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "burst": (burst.burst, "memory and descriptors for 2,000 concurrent cold requests"),
     "memory": (memory.memory, "four busy mirrors on a node with 256 MiB; needs root"),
     "drills": (drills.drills, "late DNS, power failures, simultaneous stops and expired certificates; needs root"),
+    "pods": (pods.pods, "a Deployment of examples/pod, from the folder of --program, built with etcd; needs root"),
     "soak": (soak.soak, "ten minutes with a full cache, a crash, a rolling restart, an outage and a drain"),
     "busy": (busy.busy, "five minutes of traffic beside 40 busy processes"),
     "upgrade": (upgrade.upgrade, "an upgrade from --previous, node by node, under traffic"),
 }
-DEFAULT_PARTS = [name for name in PARTS if name not in ("short", "upgrade")]
+DEFAULT_PARTS = [name for name in PARTS if name not in ("short", "pods", "upgrade")]
 
 
 def executable(text: str) -> Path:
@@ -69,7 +70,7 @@ def parse_arguments() -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("parts", nargs="*", metavar="PART", default=DEFAULT_PARTS, help="default: all but short and upgrade")
+    add("parts", nargs="*", metavar="PART", default=DEFAULT_PARTS, help="default: all but short, pods and upgrade")
     add("--skip", action="append", default=[], choices=PARTS, metavar="PART", help="leave out this part")
     release = f"{REPOSITORY}/target/release/datad-gossip"
     add("--program", type=executable, default=release, help="the binary to test (default: the release build)")
@@ -78,6 +79,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--rounds", type=positive, default=3, help="repetitions of a comparison with the origin (default: 3)")
     add("--seconds", type=positive, help="another duration for `soak`, `busy` and `references`")
     add("--workflow", action="append", choices=RECIPES, metavar="NAME", help="run only these of: %(choices)s")
+    add("--drill", action="append", choices=pods.DRILLS, metavar="NAME", help="in `pods`, only these of: %(choices)s")
     add("--repository", type=lambda text: Path(text).resolve(), help="a mirror clone for the figures of `history`")
     add("--no-timings", action="store_true", help="fail no row for its speed, as suits an unoptimized binary")
     add("--keep", action="store_true", help="keep logs and data even if all is as expected")
@@ -91,7 +93,14 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> int:
     given = parse_arguments()
     options = Options(
-        given.program, given.previous, given.nodes, given.rounds, given.seconds, given.workflow, given.repository
+        given.program,
+        given.previous,
+        given.nodes,
+        given.rounds,
+        given.seconds,
+        given.workflow,
+        given.repository,
+        given.drill,
     )
     # Servers have their own process groups, so they end only if the stack unwinds.
     for number in (signal.SIGTERM, signal.SIGHUP):

@@ -40,6 +40,7 @@ class Options:
     seconds: float | None
     workflows: list[str] | None
     repository: Path | None
+    pod_drills: list[str] | None
 
 
 class Lab(contextlib.ExitStack):

@@ -11,7 +11,7 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   sweep() { "$simulator" sweep "$@" || status=1; }
   sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
   sweep --seeds 1..17 --minutes 2
-  for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable,packages}; do
+  for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable,packages,pods}; do
     sweep --seeds "$2" "$kind"
   done
   for app in cache carts durable; do
@@ -324,6 +324,16 @@ soak() {
   build_program
   install_clients
   tests/field --program "$program" "${untimed_field_parts[@]}"
+}
+
+# examples/pod.rs as a Deployment: rollouts, crashes, cut links and the loss of etcd. Needs root.
+pods() {
+  [ -x /usr/sbin/dnsmasq ] || missing+=(dnsmasq-base)
+  [ -x /usr/sbin/iptables ] || missing+=(iptables)
+  need etcd etcd-server
+  install_missing
+  build_tests
+  tests/field --program target/debug/datad-gossip pods
 }
 
 # The field test's clients in every situation. It mostly waits for lifetimes to end, and its time limits are wide. Needs root.

@@ -294,6 +294,13 @@ fn the_readme_shows_the_simulated_test_that_runs() {
     assert!(readme.contains(&format!("```rust,ignore\n{test}```")));
 }
 
+#[test]
+fn the_page_on_pods_shows_the_example_that_runs() {
+    let (_, rest) = include_str!("../../docs/pods.md").split_once("```rust,ignore\n").unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+    assert!(include_str!("../../examples/pod.rs").contains(code));
+}
+
 /// A small crate in which `bad` is the text of `core/b.rs`.
 fn small(bad: &str) -> Crate {
     let files = [
