@@ -14,7 +14,10 @@ use std::{
 };
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{broadcast, oneshot, watch},
+    time::Instant,
+};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
@@ -98,6 +101,7 @@ pub(crate) struct State {
     /// The starts of the others that were greeted, or are being greeted.
     greeted: BTreeSet<(NodeName, u64)>,
     greeting: BTreeSet<(NodeName, u64)>,
+    goodbyes: broadcast::Receiver<(NodeName, u64)>,
     /// The callers that wait until all are greeted.
     waiting: Vec<oneshot::Sender<()>>,
     clocks: Clocks,
@@ -128,7 +132,9 @@ impl Actor for Membership {
         let lapse_max = etcd.lease_ttl * LAPSE_TTLS;
         let keep_pins = pins::keep(parts.catalog.clone(), etcd.clone(), mirrored);
         let layout = Layout::new(&etcd.prefix);
+        parts.lifecycle.registered_until.publish(Some(Instant::now()).into());
         let session = Session {
+            lifecycle: parts.lifecycle.clone(),
             me: parts.context.name.clone(),
             net: parts.peers.net.clone(),
             etcd,
@@ -148,6 +154,7 @@ impl Actor for Membership {
             lapse_max,
             greeted: BTreeSet::new(),
             greeting: BTreeSet::new(),
+            goodbyes: parts.peers.net.goodbyes.subscribe(),
             waiting: Vec::new(),
             clocks: Clocks::default(),
             clock_announced: parts.context.uptime(),
@@ -172,6 +179,7 @@ impl Actor for Membership {
         match message {
             Message::Tick => {
                 state.parts.lifecycle.check_incarnation(state.incarnation)?;
+                state.drop_stopped();
                 state.note_load();
                 state.tell_catalog();
                 state.announce_clock();
@@ -334,6 +342,18 @@ impl State {
     fn lapse(&mut self, other: Observation) {
         if !matches!(other.facts.state, AdvertisedState::Left | AdvertisedState::Away) {
             self.lapsed.insert(other.name.clone(), (self.parts.context.uptime(), other));
+        }
+    }
+
+    /// Drops the members without data that have stopped before etcd could record that. Invalidations would wait for them until etcd
+    /// is back.
+    fn drop_stopped(&mut self) {
+        while let Ok(start) = self.goodbyes.try_recv() {
+            let view = self.parts.lookup.view.load();
+            if view.member(&start.0).is_some_and(|member| member.has_no_data() && member.state == MemberState::Serving)
+            {
+                self.greeted.remove(&start);
+            }
         }
     }
 

@@ -24,6 +24,7 @@ use crate::{
     core::membership::{AdvertisedState, NodeInfo},
     key::NodeName,
     net::{Net, wire::HelloRefusal},
+    runtime::lifecycle::Lifecycle,
 };
 
 /// Added to the time to live of a lease before a name that is still in use is considered another
@@ -46,6 +47,7 @@ pub(crate) enum News {
 pub(super) struct Session<M> {
     pub(super) me: NodeName,
     pub(super) net: Arc<Net>,
+    pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) etcd: EtcdConfig,
     pub(super) layout: Layout,
     pub(super) incarnation: u64,
@@ -63,7 +65,10 @@ impl<M: Message + From<News>> Session<M> {
         for attempt in 0.. {
             let Err(error) = Box::pin(self.once(attempt)).await;
             match &error {
-                EtcdError::LeaseLost => self.lease = None,
+                EtcdError::LeaseLost => {
+                    self.lease = None;
+                    self.lifecycle.registered_until.publish(Some(Instant::now()).into());
+                }
                 EtcdError::NameInUse { at } => {
                     let since = *self.taken_since.get_or_insert_with(Instant::now);
                     if since.elapsed() > self.etcd.lease_ttl + NAME_GRACE {
@@ -99,7 +104,7 @@ impl<M: Message + From<News>> Session<M> {
                         self.record(connection, lease).await?;
                     }
                 }
-                _ = renewals.tick() => connection.renew_lease(lease).await?,
+                _ = renewals.tick() => self.renew(connection, lease).await?,
                 changed = self.announced.changed() => {
                     // The actor is gone, and so will this task be.
                     if changed.is_err() {
@@ -109,6 +114,16 @@ impl<M: Message + From<News>> Session<M> {
                 }
             }
         }
+    }
+
+    /// Renews the lease of a record that exists.
+    async fn renew(&self, connection: &dyn Connection, lease: i64) -> Result<(), EtcdError> {
+        let asked = Instant::now();
+        connection.renew_lease(lease).await?;
+        // etcd counts whole seconds.
+        let ttl = Duration::from_secs(self.etcd.lease_ttl.as_secs());
+        self.lifecycle.registered_until.publish(Some(asked + ttl).into());
+        Ok(())
     }
 
     /// Returns the lease of an earlier connection, if it still stands.

@@ -35,6 +35,9 @@ use crate::{
     world::{Sessions, Socket, World},
 };
 
+/// The goodbyes that wait for the next round of membership.
+const GOODBYES_MAX: usize = 64;
+
 /// The shortest scheduling gap that counts as a suspension of this process. A shorter one may be mere load.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A peer that is dialled and sends nothing at all is dialled again after this number of assumed
@@ -59,6 +62,8 @@ pub(crate) struct Net {
     pub(super) incarnation: AtomicU64,
     pub(crate) address: OwnAddress,
     pub(crate) failures: HandshakeFailures,
+    /// The name and incarnation of each peer that closes its connection because it stops.
+    pub(crate) goodbyes: tokio::sync::broadcast::Sender<(NodeName, u64)>,
     pub(super) endpoint: Endpoint,
     pub(super) slots: Mutex<BTreeMap<SocketAddr, ConnectionState>>,
     pub(super) inbound: OnceLock<Weak<dyn PeerService>>,
@@ -170,6 +175,7 @@ impl Net {
                 None => bound,
             }),
             failures: HandshakeFailures::default(),
+            goodbyes: tokio::sync::broadcast::Sender::new(GOODBYES_MAX),
             endpoint,
             slots: Mutex::default(),
             inbound: OnceLock::new(),

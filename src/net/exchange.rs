@@ -266,7 +266,7 @@ async fn respond(
             codec::write_frame(&mut send, &head).await?;
             send_body(send, body).await.map_err(|error| CodecError::Broken(error.to_string()))
         }
-        Err(refusal) => refuse(send, refusal).await,
+        Err(refusal) => refuse(send, refusal.for_revision(from.revision)).await,
     }
 }
 

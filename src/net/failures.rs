@@ -37,6 +37,11 @@ impl HandshakeFailures {
         self.lock().remove(&peer);
     }
 
+    /// Returns the last failure with `peer`, unless that has connected since.
+    pub(crate) fn last(&self, peer: SocketAddr) -> Option<Explained> {
+        self.lock().get(&peer, Instant::now()).cloned()
+    }
+
     /// Returns the last failure with each peer that has not connected since.
     pub(crate) fn recent(&self) -> Vec<(SocketAddr, Explained)> {
         let failures = self.lock();

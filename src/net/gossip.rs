@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{endpoint::Net, wire::gossip::encode};
-use crate::util::codec;
+use crate::{key::NodeName, util::codec};
 
 /// A gossip message that takes longer to send is out of date.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,8 +18,13 @@ const GOSSIP_TIMEOUT: Duration = Duration::from_secs(1);
 const GOSSIP_PRIORITY: i32 = 1;
 
 impl Net {
-    /// Sends a gossip message to `address`, or drops it. Never blocks.
-    pub(crate) fn gossip(self: &Arc<Self>, address: SocketAddr, message: Bytes) {
+    /// Sends a gossip message to `address` if the node there `is_meant`, or drops it. Never blocks.
+    pub(crate) fn gossip(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        message: Bytes,
+        is_meant: impl Fn(&NodeName) -> bool + Send + Sync + 'static,
+    ) {
         let Ok(permit) = self.gossip_in_flight.clone().try_acquire_owned() else {
             return;
         };
@@ -33,7 +38,7 @@ impl Net {
         self.tasks.spawn(async move {
             let _permit = permit;
             let sent = async {
-                let peer = net.peer(address, None).await.ok()?;
+                let peer = net.peer(address, None).await.ok().filter(|peer| is_meant(&peer.name))?;
                 let mut stream = peer.connection.open_uni().await.ok()?;
                 stream.set_priority(GOSSIP_PRIORITY).ok()?;
                 let message = encode(message, peer.revision);

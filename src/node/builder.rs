@@ -36,6 +36,7 @@ pub struct NodeBuilder {
     services: Vec<Box<dyn Service>>,
     handoff_timeout: Duration,
     grace_period: Duration,
+    is_hosting: bool,
     clients: LazyClients,
     world: Option<Arc<dyn World>>,
     folder: Option<PathBuf>,
@@ -57,6 +58,7 @@ impl NodeBuilder {
             clients: LazyClients::default(),
             handoff_timeout: Node::HANDOFF_TIMEOUT,
             grace_period: Node::GRACE_PERIOD,
+            is_hosting: true,
             world: None,
             folder: None,
             http: None,
@@ -134,6 +136,14 @@ impl NodeBuilder {
     pub fn durable<D: Durable>(self, store: impl Store) -> Self {
         let store: Arc<dyn Store> = Arc::new(store);
         self.actor(move || DurableActor::<D>::new(store.clone()))
+    }
+
+    /// Sets whether the node hosts actors from its start; default true. With false, call [`Client::set_hosting`] once the
+    /// application is healthy. A release that crashes before that takes no actors with it.
+    #[must_use]
+    pub fn hosting(mut self, is_hosting: bool) -> Self {
+        self.is_hosting = is_hosting;
+        self
     }
 
     /// Sets how long actors with state wait for a silent host, before they start empty. Default [`Node::GRACE_PERIOD`]. The wait is
@@ -230,7 +240,7 @@ impl NodeBuilder {
 
     /// Checks and collects the names of the actor types and caches.
     fn services(&self) -> Result<Services, ConfigError> {
-        let mut services = Services::default();
+        let mut services = Services { defers_hosting: !self.is_hosting, ..Services::default() };
         for id in self.services.iter().map(|service| service.id()) {
             let invalid = |range| ConfigError { field: "name", value: id.name.clone(), range };
             if !id.name.split_once('/').is_some_and(|(_, name)| is_name(name.as_bytes())) {

@@ -109,7 +109,8 @@ impl Node {
     }
 
     /// Announces the departure, waits up to [`Node::SHUTDOWN_TIMEOUT`] for running requests, and stops. The departure
-    /// is temporary unless the node was drained. Local data is kept. Key actors move to other nodes first; see
+    /// is temporary unless the node was drained or is [disposable](crate::Member::is_disposable).
+    /// Local data is kept. Key actors move to other nodes first; see
     /// [`NodeBuilder::handoff_timeout`].
     pub async fn shutdown(self) {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await;

@@ -75,7 +75,8 @@ impl Node {
 
     /// Waits until this node is ready for clients, as `/-/readyz` reports it: it has [joined](Self::joined), and has the
     /// pins and deny rules of the members that it can reach. A node that has been a member with its data folder is also
-    /// ready alone after 10 s (with the profile `lan`), unless `expect_members` is set. Cancel safe.
+    /// ready alone after 10 s (with the profile `lan`), unless `expect_members` is set. So is a
+    /// [disposable](Member::is_disposable) node whose seeds have led only to itself for 35 s. Cancel safe.
     ///
     /// # Errors
     /// The node failed. Shut it down or drop it.

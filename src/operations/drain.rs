@@ -271,9 +271,11 @@ async fn leave(shared: &Arc<Shared>) {
     say(shared, AdvertisedState::Left).await;
 }
 
-/// Announces a temporary departure, and waits for that to spread. Drained nodes and observers leave permanently.
+/// Announces a temporary departure, and waits for that to spread. Observers, and drained or disposable nodes, leave permanently.
 pub(crate) async fn say_goodbye(shared: &Arc<Shared>) {
-    let for_good = shared.context.provider.is_none() || shared.lifecycle.draining.load(Ordering::Acquire);
+    let for_good = shared.context.provider.is_none()
+        || shared.context.services.announced.is_disposable
+        || shared.lifecycle.draining.load(Ordering::Acquire);
     say(shared, if for_good { AdvertisedState::Left } else { AdvertisedState::Away }).await;
 }
 

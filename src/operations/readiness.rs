@@ -1,6 +1,6 @@
 //! Notices when a starting node has become ready. `core/membership/readiness.rs` has the rules.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
     core::{
@@ -44,7 +44,7 @@ pub(crate) async fn waits_for(shared: &Shared) -> Vec<Explained> {
         has_synced: !synced.is_empty(),
         can_sync: others().any(|member| !synced.contains(&member.name) && peers.is_connected(&member.name)),
         is_caught_up,
-        has_seeds: !lifecycle.seeds.load().is_empty(),
+        has_seeds: !lifecycle.seeds.load().is_empty() && !lifecycle.is_sole_replica.load(Ordering::Acquire),
     };
     let missing = startup.waits_for();
     if missing.is_empty() && !lifecycle.ready.send_replace(true) {

@@ -36,7 +36,8 @@ pub(super) async fn attempt_here(
     outcome.map_err(Failure::from)
 }
 
-/// Sends a request to `node`. With `may_repeat`, it may be relayed, and is abandoned as soon as the node is known to be dead.
+/// Sends a request to `node`. A message may be relayed. With `may_repeat`, any request may be, and is abandoned as soon as the node is
+/// known to be dead.
 pub(super) async fn attempt_at(
     shared: &Arc<Shared>,
     node: &NodeName,
@@ -57,17 +58,19 @@ pub(super) async fn attempt_at(
     let relayed = AtomicBool::new(false);
     let reached = AtomicBool::new(false);
     let asked = async {
-        match shared.peers.peer(node).await {
+        let is_message = target == Target::Handler;
+        let peer = if is_message { shared.peers.peer_unless_cut(node).await } else { shared.peers.peer(node).await };
+        match peer {
             Ok(peer) => {
                 reached.store(true, Ordering::Relaxed);
                 let answer = shared.peers.exchange(&peer, key, purpose, request);
                 probing(shared, key, node, answer).await.map_err(Failure::from)
             }
-            Err(error) if may_repeat => {
+            Err(error) if may_repeat || is_message => {
                 // Even if the relay succeeds, prefer directly reachable holders from now on.
                 health.failed(shared.context.uptime());
                 relayed.store(true, Ordering::Relaxed);
-                relay(shared, node, key, &purpose, request, &error).await
+                relay(shared, node, key, &purpose, request, &error, may_repeat).await
             }
             Err(error) => Err(Failure::NotSent(request.into_body(), error.to_string())),
         }

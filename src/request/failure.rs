@@ -28,7 +28,9 @@ impl From<Rejection> for AttemptError {
                 Self::Later { reason: refusal.to_string(), after }
             }
             // The node will be back soon, or will stop being a holder.
-            Rejection::Stopping | Rejection::Unreachable(_) => Self::Unreachable(refusal.to_string()),
+            Rejection::Stopping | Rejection::Unreachable(_) | Rejection::NotForwarded(_) => {
+                Self::Unreachable(refusal.to_string())
+            }
             other => Self::Refused(other.to_string()),
         }
     }

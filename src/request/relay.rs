@@ -6,8 +6,9 @@
 //!     - M -        X asks M to pass the request on; M streams the answer back
 //! ```
 //!
-//! A relay forwards a request once, and only to the named holder, so there are no loops. Only idempotent requests are
-//! relayed, because X cannot tell whether a failed relay has forwarded them.
+//! A relay forwards a request once, and only to the named holder, so there are no loops. A message that is not
+//! idempotent goes to a second relay only after a refusal which proves that H has not handled it. After any other failure on either
+//! hop, its outcome is unknown.
 
 use std::sync::Arc;
 
@@ -41,26 +42,34 @@ pub(super) async fn relay(
     purpose: &Purpose,
     request: Request<Body>,
     why: &DialError,
+    may_repeat: bool,
 ) -> Result<Response<Body>, Failure> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes();
-    for name in relays(shared, holder).await.into_iter().take(RELAYS_MAX) {
+    // A relay of release 0.5.0 cannot say that it has not forwarded a request, so it must have a connection.
+    let relays =
+        if may_repeat { relays(shared, holder).await } else { Vec::from_iter(shared.peers.find_relay(holder).await) };
+    for name in relays.into_iter().take(RELAYS_MAX) {
         let Ok(peer) = shared.peers.peer(&name).await else { continue };
+        // The relay's connection to a node that has stopped may still look open.
+        if !may_repeat && !shared.lookup.view.load().is_staying(holder) {
+            break;
+        }
         let request = Request::from_parts(parts.clone(), provider::full(body.clone()));
         let answer = tokio::select! {
             answer = shared.peers.exchange(&peer, key, purpose.through(holder.clone()), request) => answer,
             // The direct link is back, and the relay may have died.
-            _ = until_reachable(shared, key, std::slice::from_ref(holder)) => break,
+            _ = until_reachable(shared, key, std::slice::from_ref(holder)), if may_repeat => break,
         };
         match answer {
             Ok(response) => {
                 debug!(%key, %holder, relay = %name, "relayed through another member");
                 return Ok(response);
             }
-            Err(
-                ExchangeError::Refused(Rejection::Unreachable(_) | Rejection::Overloaded | Rejection::Busy { .. })
-                | ExchangeError::Call(_),
-            ) => {}
+            Err(ExchangeError::Refused(
+                Rejection::NotForwarded(_) | Rejection::Overloaded | Rejection::Busy { .. },
+            )) => {}
+            Err(ExchangeError::Refused(Rejection::Unreachable(_)) | ExchangeError::Call(_)) if may_repeat => {}
             Err(refused) => return Err(refused.into()),
         }
     }
@@ -81,7 +90,7 @@ pub(super) async fn relays(shared: &Shared, target: &NodeName) -> Vec<NodeName> 
 /// Forwards a peer's request to `holder`.
 ///
 /// # Errors
-/// The holder's rejection, or [`Rejection::Unreachable`].
+/// The holder's rejection, [`Rejection::NotForwarded`], or [`Rejection::Unreachable`] once the holder may have got the request.
 pub(crate) async fn pass_on(
     shared: &Arc<Shared>,
     holder: &NodeName,
@@ -89,10 +98,9 @@ pub(crate) async fn pass_on(
     purpose: Purpose,
     request: Request<Body>,
 ) -> Result<Response<Body>, Rejection> {
-    let unreachable = |reason: String| Rejection::Unreachable(reason);
-    let peer = shared.peers.peer(holder).await.map_err(|error| unreachable(error.to_string()))?;
+    let peer = shared.peers.peer(holder).await.map_err(|error| Rejection::NotForwarded(error.to_string()))?;
     shared.peers.exchange(&peer, key, purpose, request).await.map_err(|error| match error {
         ExchangeError::Refused(refusal) => refusal,
-        other => unreachable(other.to_string()),
+        other => Rejection::Unreachable(other.to_string()),
     })
 }

@@ -24,7 +24,7 @@ pub(crate) async fn start(
     call: ServiceCall,
 ) -> Option<BoxStream<'static, Result<Bytes, CallError>>> {
     if *node != shared.context.name {
-        return Some(Box::pin(shared.peers.peer(node)).await.ok()?.call_service(call)?.boxed());
+        return Some(Box::pin(shared.peers.peer_unless_cut(node)).await.ok()?.call_service(call)?.boxed());
     }
     Some(match start_here(shared, call) {
         Ok(replies) => replies.map(Ok).boxed(),

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::load_shedder::LoadShedder;
 use crate::{
-    core::membership::{ClockDifference, LedgerDigest, Load, Observation, OriginProblem, SettingDifference},
+    core::membership::{ClockDifference, LedgerDigest, Load, Observation, OriginProblem, SettingDifference, Unlisted},
     key::NodeName,
     util::published::Published,
 };
@@ -47,6 +47,10 @@ pub(crate) struct GossipState {
     /// Members that stay listed although they have been dead for long, with the number of keys that
     /// only dead members have.
     pub(crate) irreplaceable: Published<BTreeMap<NodeName, u64>>,
+    /// The latest addresses of the seeds.
+    pub(crate) seed_addresses: Published<Vec<SocketAddr>>,
+    /// The former members that are still probed.
+    pub(crate) unlisted: Published<Vec<Unlisted>>,
     /// The number of node starts in gossip.
     pub(crate) identities: AtomicUsize,
     /// Where received gossip goes.
@@ -77,6 +81,8 @@ impl Default for GossipState {
             own_origin_problems: Published::new(Vec::new()),
             origin_problems: Published::new(Vec::new()),
             irreplaceable: Published::new(BTreeMap::new()),
+            seed_addresses: Published::new(Vec::new()),
+            unlisted: Published::new(Vec::new()),
             identities: AtomicUsize::new(0),
             inbox: ArcSwapOption::empty(),
             load_shedder: LoadShedder::default(),

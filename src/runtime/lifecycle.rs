@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{certificates::Certificates, context::Context, peers::Peers, saved_roster::RosterRecord};
 use crate::{
@@ -57,6 +57,10 @@ pub(crate) struct Lifecycle {
     pub(crate) ready: watch::Sender<bool>,
     /// The members whose pins and deny rules this node has taken over before that.
     synced_with: Mutex<BTreeSet<NodeName>>,
+    /// Whether this node is disposable, and has been its own only seed for long enough to start alone.
+    pub(crate) is_sole_replica: AtomicBool,
+    /// With etcd, until when this node's record is certain to exist. After that, others may drop the node without its knowledge.
+    pub(crate) registered_until: Published<Option<Instant>>,
     pub(crate) saved_roster: RosterRecord,
     pub(crate) certificates: Certificates,
     /// The keys of which a graceful stop has left no copy on a node that stays.
@@ -80,6 +84,8 @@ impl Lifecycle {
         Self {
             ready: watch::Sender::new(false),
             synced_with: Mutex::default(),
+            is_sole_replica: AtomicBool::new(false),
+            registered_until: Published::new(None),
             saved_roster: RosterRecord::new(context.clone()),
             certificates: Certificates::new(context.world.clone()),
             keys_not_handed_off: AtomicU64::new(0),
@@ -162,7 +168,9 @@ impl Lifecycle {
         let seeds = &self.seeds.load();
         let alive = view.alive().count();
         let expected = self.context.config.expect_members;
-        Joining { seeds, alive, expected, rejection }.lacking()
+        let is_disposable = self.context.services.announced.is_disposable;
+        let is_sole_replica = self.is_sole_replica.load(Ordering::Acquire);
+        Joining { seeds, alive, expected, rejection, is_disposable, is_sole_replica }.lacking()
     }
 
     /// Returns whether a seed has answered, but no member is known yet. This node only seems to be alone then.
@@ -173,6 +181,12 @@ impl Lifecycle {
     /// Returns the error for requests at a node that has reached none of its seeds.
     pub(crate) fn why_not_joined(&self, view: &View) -> Option<String> {
         let seeds = self.seeds.load();
+        if self.context.services.announced.is_disposable
+            && *self.joined.borrow()
+            && seeds.iter().all(SeedStatus::is_self)
+        {
+            return None;
+        }
         (!seeds.is_empty() && view.alive().count() <= 1 && seeds.iter().all(|seed| !seed.answers)).then(|| {
             let lacking = Vec::from_iter(self.lacking(view).into_iter().map(|(_, text)| text)).join(" and ");
             format!("this node has not reached its cluster; check the seeds and the cluster key. It needs {lacking}")

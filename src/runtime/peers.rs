@@ -69,6 +69,21 @@ impl Peers {
         self.net.peer(address.ok_or_else(unknown)?, Some(name)).await
     }
 
+    /// Like [`Peers::peer`], but fails at once if the last dial has failed and a relay reaches the member. The next dial goes on.
+    pub(crate) async fn peer_unless_cut(&self, name: &NodeName) -> Result<Arc<Peer>, DialError> {
+        let cut = async {
+            let address = self.lookup.view.load().member(name)?.address;
+            let (cause, reason) = self.net.failures.last(address)?;
+            Box::pin(self.find_relay(name)).await?;
+            Some(DialError::Unreachable { address, cause, reason })
+        };
+        tokio::select! {
+            biased;
+            peer = self.peer(name) => peer,
+            Some(error) = cut => Err(error),
+        }
+    }
+
     /// Sends a data request to `peer`. If this node has a zone, the response's bytes are counted by the peer's zone.
     pub(crate) async fn exchange(
         &self,

@@ -98,7 +98,13 @@ impl Plan {
 
         let seeds = self.coordination.seeds(&self.config);
         let mut context = Context::new(self.name, self.config, world, self.provider, self.handlers);
-        context.services.announced = self.services;
+        let is_previous_release = context.world.is_previous_release();
+        let is_disposable = self.services.has_no_data
+            && context.world.disk().is_none()
+            && matches!(self.coordination, Coordination::Gossip)
+            && !is_previous_release;
+        context.services.is_hosting = (!self.services.defers_hosting).into();
+        context.services.announced = Services { is_disposable, is_previous_release, ..self.services };
         context.is_offline = self.is_offline;
         context.long_wait = self.long_wait;
         let shared = Shared::new(context, net, seeds);

@@ -6,6 +6,7 @@ mod carts;
 mod durable;
 pub(crate) mod known;
 mod packages;
+mod pods;
 
 use crate::{
     env::{Application, job},
@@ -18,6 +19,7 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Carts => carts::application(script),
         BuiltinApp::Durable => durable::application(script),
         BuiltinApp::Packages => return packages::application(script),
+        BuiltinApp::Pods => return pods::application(script),
     };
     if availability::applies(script) {
         application.final_checks.push(job(async |_, env| availability::check_probed(&env)));

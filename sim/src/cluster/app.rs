@@ -11,6 +11,7 @@ use crate::{
     machine::{
         disk::{Records, SimDisk},
         panics,
+        world::ALL_PODS,
     },
     model::{Left, Name},
     script::{FaultKind, Script},
@@ -76,7 +77,8 @@ impl Deployment {
         let instance = Instance { env: env.clone(), working };
         let launch = async move {
             env.enter();
-            let has_seeds = !config.seeds.is_empty();
+            // A single pod is its own seed.
+            let has_seeds = !config.seeds.is_empty() && config.seeds != [ALL_PODS];
             // Without a provider, a cache or an actor, a node would be an observer.
             let builder = builder
                 .cache(&Cache::<(), ()>::builder("datad-sim").max_bytes(0).loader(|(), _| async { anyhow::Ok(None) }));

@@ -3,7 +3,7 @@
 
 use datad_gossip::{config::NodeConfig, key::NodeName};
 
-use super::{Cluster, PORT};
+use super::{Cluster, Machine, PORT};
 use crate::machine::world::ALL_PODS;
 
 /// Returns the machine of a node: `n1` for `n1-2`.
@@ -16,6 +16,13 @@ impl Cluster {
         self.layout.pods && self.deployment.is_some()
     }
 
+    /// Returns the machine whose address a stranger with this name gets: `n3` for `n3-staging`, if that pod is gone.
+    pub(super) fn vacated_pod(&self, stranger: &str) -> Option<usize> {
+        let is_vacated =
+            |machine: &Machine| machine.name.as_str() == machine_of(stranger) && machine.started().is_none();
+        self.machines.iter().position(is_vacated).filter(|_| self.has_pods())
+    }
+
     /// Prepares the next start of a pod. A deleted one gets a new name and address; a crashed container keeps both.
     pub(super) fn schedule_pod(&mut self, number: usize, config: &mut NodeConfig) {
         let machine = &mut self.machines[number];
@@ -25,6 +32,7 @@ impl Cluster {
                 NodeName::new(format!("{}-{}", machine.name, u16::from(replacements) + 1)).expect("a valid name");
             self.trace.note(format!("{} event: is replaced by {}", machine.name, machine.node_name));
         }
+        self.fabric.with_addresses(|addresses| addresses.foreign.remove(&machine.address.ip()));
         config.listen = ([0, 0, 0, 0], PORT).into();
         config.seeds = vec![ALL_PODS.to_owned()];
         if self.etcd.is_some() {

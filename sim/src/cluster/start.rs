@@ -210,7 +210,8 @@ impl Cluster {
     /// cluster key, or a copy of the key in a cluster of another name.
     #[must_use]
     pub fn stranger(&mut self, name: &str) -> Stranger {
-        let number = self.machines.len();
+        let vacated = self.vacated_pod(name);
+        let number = vacated.unwrap_or(self.machines.len());
         let address = SocketAddr::new(ip(number), PORT);
         let mut config = self.config.clone();
         config.listen = address;
@@ -218,7 +219,12 @@ impl Cluster {
         let key = cluster_key(&mut self.rng);
         let mut process = Process::start(name, self.rng.next_u64(), self.clock.clone(), self.clock.now());
         let seed = self.rng.next_u64();
-        let key = if seed.is_multiple_of(2) {
+        let key = if vacated.is_some() {
+            config.seeds.clear();
+            config.advertise = Some(self.fabric.with_addresses(|addresses| addresses.current(address)));
+            self.fabric.with_addresses(|addresses| addresses.foreign.insert(address.ip()));
+            self.secret.clone()
+        } else if seed.is_multiple_of(2) {
             config.cluster = Some("another".into());
             self.secret.clone()
         } else {
@@ -236,7 +242,7 @@ impl Cluster {
             .credentials(Credentials::ClusterKey(key))
             .config(config)
             .provider(Arc::new(datad_gossip::providers::Memory::default()))
-            .world(Arc::new(world));
+            .world(Arc::new(world.saving(vacated.is_some() && self.plaintext, false)));
         process.spawn(async move {
             if let Ok(node) = Box::pin(builder.launch()).await {
                 node.failed().await;

@@ -129,4 +129,5 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     ),
     (52, "availability: 35 s after a single fault, every call at a healthy node succeeds within 5 s"),
     (53, "database load: a single fault neither empties a cache nor multiplies the requests of durable actors"),
+    (54, "pods: one starts alone, departed ones are unlisted, no stranger joins, and no loss or stale read is silent"),
 ];

@@ -16,6 +16,8 @@ pub(crate) struct Addresses {
     pub(crate) changes: BTreeMap<IpAddr, u8>,
     /// The machines that get no answer from the name server.
     pub(crate) without_dns: BTreeSet<IpAddr>,
+    /// The machines whose addresses have gone to pods of another Deployment.
+    pub(crate) foreign: BTreeSet<IpAddr>,
 }
 
 impl Addresses {

@@ -151,10 +151,15 @@ impl Fabric {
         work(&mut self.state().addresses)
     }
 
-    /// Returns the current addresses of all sockets.
+    /// Returns the current addresses of the cluster's sockets.
     pub(super) fn bound_addresses(&self) -> Vec<SocketAddr> {
         let state = self.state();
-        state.sockets.keys().map(|first| state.addresses.current(*first)).collect()
+        state
+            .sockets
+            .keys()
+            .filter(|first| !state.addresses.foreign.contains(&first.ip()))
+            .map(|first| state.addresses.current(*first))
+            .collect()
     }
 
     pub(super) fn bind(&self, address: SocketAddr) -> u64 {

@@ -122,7 +122,9 @@ impl World for SimWorld {
 
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
-            if address == ALL_PODS {
+            if address == ALL_PODS
+                && self.fabric.with_addresses(|addresses| !addresses.without_dns.contains(&self.interface))
+            {
                 return Ok(self.fabric.bound_addresses());
             }
             let look_up = || self.fabric.with_addresses(|addresses| addresses.resolve(self.interface, address));

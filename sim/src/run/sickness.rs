@@ -31,7 +31,9 @@ pub(super) fn apply(script: &Script, faults: &mut Faults, cluster: &mut Cluster)
         cluster.fabric.with_addresses(|addresses| {
             addresses.without_dns =
                 of_kind(SicknessKind::NoDns {}).filter(|sickness| is_present(sickness)).map(ip).collect();
-            addresses.changes.clear();
+            if !script.cluster.pods {
+                addresses.changes.clear();
+            }
             for change in of_kind(SicknessKind::NewAddress {}).filter(|sickness| sickness.at <= now.min(script.lasts)) {
                 addresses.change(ip(change));
             }

@@ -16,6 +16,7 @@ mod lasting;
 mod loads;
 mod one_fault;
 mod parts;
+pub(crate) mod pods;
 mod power;
 mod sick;
 mod situations;

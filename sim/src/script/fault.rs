@@ -233,6 +233,7 @@ pub enum FaultKind {
     /// Etcd loses all data and restarts empty. Ends at once.
     EtcdLost {},
     /// A machine from outside the cluster tries to join and sends random bytes.
+    /// With `cluster.pods`, one called `n3-NAME` instead has the cluster's key and no seeds, and gets the address of `n3` if that is off.
     Stranger {
         /// The name that it uses, which may be that of a member.
         name: Name,

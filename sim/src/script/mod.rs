@@ -134,6 +134,8 @@ pub enum BuiltinApp {
     Durable,
     /// Mirrors of npm and of a container registry, whose origin has outages.
     Packages,
+    /// A cache and actors in the pods of a Deployment, through rollouts, crashes, cut links and outages of etcd.
+    Pods,
 }
 
 impl BuiltinApp {

@@ -136,8 +136,8 @@ impl Script {
             let reason = format!("must have 1 to {MACHINES_MAX} machines, including a node that runs from the start");
             return refuse("cluster", reason);
         }
-        if pods && self.uses_dns() {
-            return refuse("cluster.pods", "cannot be combined with no-dns or new-address".into());
+        if pods && self.sicknesses.iter().any(|sickness| matches!(sickness.kind, super::SicknessKind::NewAddress {})) {
+            return refuse("cluster.pods", "cannot be combined with new-address".into());
         }
         if self.node.zone.is_some() {
             return refuse("node.zone", "use cluster.zones instead".into());

@@ -30,7 +30,7 @@ use crate::{
     config::Profile,
     core::membership::{
         AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, Suspicions,
-        heartbeat_interval_max,
+        UNLISTED_MAX, heartbeat_interval_max,
     },
     key::NodeName,
     net::Net,
@@ -76,7 +76,7 @@ impl Actor for Membership {
         let identity = own_identity(&parts.context.name, &parts.peers.net, incarnation);
         let profile = &parts.context.config.profile;
         let identities = Identities::new(identity.clone(), gossip_memory(profile));
-        let transport = QuicTransport::new(parts.peers.net.clone(), inbox, identities);
+        let transport = QuicTransport::new(parts.clone(), inbox, identities);
         let pairs = facts.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let chitchat = spawn_chitchat(chitchat_config(identity, profile), pairs, &transport).await?;
         let interval = parts.context.config.profile.gossip_interval;
@@ -188,6 +188,7 @@ impl State {
         self.refresh().await;
         self.seed_discovery.seek(&self.local_view.parts, self.ticks, myself);
         self.seek_gone();
+        self.seek_unlisted();
         self.departed.ask(&self.local_view, self.ticks, GONE_TICKS, &mut self.rng, myself);
         self.reaper.poll(&self.local_view);
     }
@@ -225,6 +226,15 @@ impl State {
             && let Some(address) = gone.choose(&mut self.rng)
         {
             let _ = self.chitchat.gossip(*address);
+        }
+    }
+
+    /// Gossips to each unlisted member in turn.
+    fn seek_unlisted(&self) {
+        let unlisted = self.local_view.roster.unlisted();
+        if let Some(member) = unlisted.get(self.ticks as usize % UNLISTED_MAX) {
+            self.local_view.parts.gossip.unlisted.publish(Arc::new(unlisted.to_vec()));
+            let _ = self.chitchat.gossip(member.address);
         }
     }
 
@@ -298,6 +308,7 @@ impl State {
     /// Contacts all seeds if the node is alone, otherwise one, which is enough to join separate
     /// parts.
     fn contact(&mut self, addresses: &[SocketAddr]) {
+        self.local_view.parts.gossip.seed_addresses.publish(Arc::new(addresses.to_vec()));
         let chosen: Vec<SocketAddr> = if is_isolated(&self.local_view.parts.lookup) {
             addresses.to_vec()
         } else {

@@ -4,6 +4,9 @@
 //! fails. An error from `recv` would end its loop for good, so bad messages are dropped here. Their
 //! size was limited when they were read, and [`super::identities`] keeps chitchat's answers below
 //! chitchat's limit.
+//!
+//! **A remembered address leads only to a known member.** A node of another cluster with the same key may have got it since, and one
+//! exchange would merge the clusters. So an exchange starts only with a seed, or with the member that was meant.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -19,8 +22,8 @@ use tokio::{
 };
 use tracing::{debug, error};
 
-use super::identities::Identities;
-use crate::net::{Net, wire::GOSSIP_BYTES_MAX};
+use super::{Parts, identities::Identities};
+use crate::{key::NodeName, net::wire::GOSSIP_BYTES_MAX};
 
 /// Messages that wait to be read; the next round replaces old information anyway.
 const INBOX_MAX: usize = 256;
@@ -35,13 +38,13 @@ pub(crate) fn gossip_channel() -> (mpsc::Sender<Gossip>, mpsc::Receiver<Gossip>)
 
 /// Opens the one socket that chitchat asks for.
 pub(super) struct QuicTransport {
-    net: Arc<Net>,
+    node: Arc<Parts>,
     parts: Mutex<Option<(mpsc::Receiver<Gossip>, Identities)>>,
 }
 
 impl QuicTransport {
-    pub(super) fn new(net: Arc<Net>, inbox: mpsc::Receiver<Gossip>, identities: Identities) -> Self {
-        Self { net, parts: Mutex::new(Some((inbox, identities))) }
+    pub(super) fn new(node: Parts, inbox: mpsc::Receiver<Gossip>, identities: Identities) -> Self {
+        Self { node: Arc::new(node), parts: Mutex::new(Some((inbox, identities))) }
     }
 }
 
@@ -50,12 +53,12 @@ impl Transport for QuicTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let parts = self.parts.lock().await.take();
         let (inbox, identities) = parts.ok_or_else(|| anyhow::anyhow!("the transport opens once"))?;
-        Ok(Box::new(QuicSocket { net: self.net.clone(), inbox, identities, origin: Instant::now() }))
+        Ok(Box::new(QuicSocket { node: self.node.clone(), inbox, identities, origin: Instant::now() }))
     }
 }
 
 struct QuicSocket {
-    net: Arc<Net>,
+    node: Arc<Parts>,
     inbox: mpsc::Receiver<Gossip>,
     identities: Identities,
     origin: Instant,
@@ -70,7 +73,12 @@ impl Socket for QuicSocket {
             error!(bytes = bytes.len(), "dropping an oversized gossip message");
             return Ok(());
         }
-        self.net.gossip(to, bytes.into());
+        let is_reply = !matches!(message, ChitchatMessage::Syn { .. });
+        let gossiped = if is_reply { Vec::new() } else { self.identities.names_at(to) };
+        let node = self.node.clone();
+        self.node.peers.net.gossip(to, bytes.into(), move |name| {
+            is_reply || gossiped.iter().any(|other| other == name.as_str()) || is_known(&node, to, name)
+        });
         Ok(())
     }
 
@@ -88,6 +96,14 @@ impl Socket for QuicSocket {
             }
         }
     }
+}
+
+/// Returns whether the node that answers at `address` belongs to this cluster.
+fn is_known(node: &Parts, address: SocketAddr, name: &NodeName) -> bool {
+    // Storage machines may swap their addresses in a power failure.
+    node.lookup.view.load().member(name).is_some_and(|member| member.address == address || !member.is_disposable())
+        || node.gossip.seed_addresses.load().contains(&address)
+        || node.gossip.unlisted.load().iter().any(|member| member.address == address && member.name == *name)
 }
 
 /// Reads gossip as a node does, from bytes that anything may have sent; see [`crate::malformed`].

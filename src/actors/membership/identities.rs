@@ -90,6 +90,12 @@ impl Identities {
         Some(sifted)
     }
 
+    /// Returns the names of the admitted identities with this address.
+    pub(super) fn names_at(&self, address: SocketAddr) -> Vec<String> {
+        let there = self.seen.iter().filter(|(id, seen)| seen.admitted && id.gossip_advertise_addr == address);
+        there.map(|(id, _)| id.node_id.to_string()).collect()
+    }
+
     /// Returns how many identities chitchat may be gossiping.
     #[cfg(test)]
     fn admitted(&self) -> usize {

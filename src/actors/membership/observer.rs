@@ -31,6 +31,7 @@ use super::{
 };
 use crate::{
     core::membership::{ANNOUNCE_INTERVAL, NodeInfo, RemoveError},
+    key::NodeName,
     net::{CallError, Net},
     operations::observer_feed::{FeedState, merge},
     runtime::{gossip::SharedMark, ports::membership::Request},
@@ -178,15 +179,21 @@ impl State {
         for address in candidates.sample(&mut self.rng, wanted).copied() {
             let (send, told) = watch::channel(None);
             let net = self.local_view.parts.peers.net.clone();
-            let task = self.local_view.parts.context.tasks.spawn(follow(net, address, send));
+            let expected = view.alive().find(|member| member.address == address).map(|member| member.name.clone());
+            let task = self.local_view.parts.context.tasks.spawn(follow(net, address, expected, send));
             self.followed.insert(address, Followed { told, task: AbortOnDropHandle::new(task) });
         }
     }
 }
 
 /// Follows the member at `address` until it cannot be followed any more.
-async fn follow(net: Arc<Net>, address: SocketAddr, told: watch::Sender<Option<FeedState>>) {
-    match follow_once(&net, address, &told).await {
+async fn follow(
+    net: Arc<Net>,
+    address: SocketAddr,
+    expected: Option<NodeName>,
+    told: watch::Sender<Option<FeedState>>,
+) {
+    match follow_once(&net, address, expected.as_ref(), &told).await {
         Ok(()) => info!(%address, "the member closed the stream"),
         Err(error) if told.borrow().is_some() => info!(%address, %error, "stopped following a member"),
         Err(error) => debug!(%address, %error, "cannot follow the member at this address"),
@@ -196,9 +203,10 @@ async fn follow(net: Arc<Net>, address: SocketAddr, told: watch::Sender<Option<F
 async fn follow_once(
     net: &Arc<Net>,
     address: SocketAddr,
+    expected: Option<&NodeName>,
     told: &watch::Sender<Option<FeedState>>,
 ) -> Result<(), CallError> {
-    let peer = net.peer(address, None).await?;
+    let peer = net.peer(address, expected).await?;
     let mut news = pin!(peer.watch().await?);
     let mut seen = FeedState::default();
     loop {

@@ -3,7 +3,11 @@
 //! A member does this to heal partitions, and an observer to find members to follow. Lookups and dials run in their own
 //! tasks, so an unresponsive DNS server or seed blocks nothing.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::{TryFutureExt, future::join_all};
 use ractor::ActorRef;
@@ -11,7 +15,7 @@ use tracing::{info, warn};
 
 use super::{Parts, message::Message};
 use crate::{
-    core::membership::{Member, MemberState, Obstacle, SeedStatus},
+    core::membership::{Member, MemberState, Obstacle, SeedStatus, Solitude},
     net::{DialError, Net, wire::HelloRefusal},
     runtime::lookup::Lookup,
 };
@@ -28,6 +32,7 @@ pub(super) struct SeedDiscovery {
     resolving: bool,
     /// Whether a task is trying the seeds, which takes longer if they do not respond.
     trying: bool,
+    solitude: Solitude,
 }
 
 impl SeedDiscovery {
@@ -89,8 +94,16 @@ impl SeedDiscovery {
     /// Stores which seeds answered, and publishes it.
     pub(super) fn tried(&mut self, parts: &Parts, seeds: Vec<SeedStatus>) {
         self.trying = false;
+        let is_alone = self.solitude.observe(parts.context.uptime(), &seeds);
+        parts
+            .lifecycle
+            .is_sole_replica
+            .store(is_alone && parts.context.services.announced.is_disposable, Ordering::Release);
         let before = parts.lifecycle.seeds.snapshot();
-        let is_stopping = |member: &Member| matches!(member.state, MemberState::Leaving | MemberState::Away);
+        let is_stopping = |member: &Member| {
+            matches!(member.state, MemberState::Leaving | MemberState::Away)
+                || (member.state == MemberState::Left && member.is_disposable())
+        };
         let expected = parts.lookup.view.load().members().any(is_stopping);
         for (seed, before) in seeds.iter().zip(before.iter()).filter(|(seed, before)| seed != before && !seed.is_self())
         {

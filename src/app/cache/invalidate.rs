@@ -111,7 +111,8 @@ impl Local {
 
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
-        let mut counts = call.group == group.digest;
+        let keeps_promises = standing.promises.keys().all(|peer| group.participants.contains(peer));
+        let mut counts = call.group == group.digest && keeps_promises;
         let ids = call.more.into_iter().chain([call.id]);
         match call.round {
             Round::Block => {

@@ -3,8 +3,14 @@
 //! An invalidation skips members that are considered dead. So a node holds back its values when a member appears, and
 //! after a pause of its own process, until it has [compared numbers](crate::core::services::Coherence) with the others.
 //! A hit checks the view and the clock itself, because it may run before any background task has noticed either.
+//!
+//! With etcd, a node whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
+//! confirm its group. Each confirmation is a promise to count no invalidation without it for a short time.
 
-use std::sync::{Arc, MutexGuard};
+use std::{
+    sync::{Arc, MutexGuard},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
@@ -62,6 +68,17 @@ impl Local {
         if now >= std::mem::replace(&mut standing.checked, now) + length {
             standing.coherence.paused();
         }
+        let registered_until = **self.shared().lifecycle.registered_until.load();
+        let is_unregistered = registered_until.is_some_and(|until| until <= now);
+        if std::mem::replace(&mut standing.is_unregistered, is_unregistered) && !is_unregistered {
+            standing.coherence.paused();
+        }
+        standing.promises.retain(|_, until| now < *until);
+        let mut until = now + length;
+        if let Some(registered_until) = registered_until {
+            let confirmed = standing.confirmed.filter(|(digest, _)| *digest == group.digest);
+            until = until.min(confirmed.map_or(registered_until, |(_, promised)| promised.max(registered_until)));
+        }
         let peers = group.participants.iter().filter(|peer| peer.node != *view.me()).cloned().collect();
         standing
             .coherence
@@ -69,9 +86,10 @@ impl Local {
         // A joining member has not completed any invalidation without the others.
         let is_verified =
             standing.coherence.unverified().0.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
-        let is_granted = is_verified && group.on(view.me()).is_some() && !group.is(view.me(), MemberState::Joining);
+        let is_granted =
+            is_verified && now < until && group.on(view.me()).is_some() && !group.is(view.me(), MemberState::Joining);
         standing.in_doubt_since = (!is_granted).then(|| standing.in_doubt_since.unwrap_or(now));
-        self.lease.store(is_granted.then(|| Arc::new(Lease { view: view.clone(), until: now + length })));
+        self.lease.store(is_granted.then(|| Arc::new(Lease { view: view.clone(), until })));
         (group, standing)
     }
 
@@ -88,18 +106,34 @@ impl Local {
     pub(super) async fn verify_peers(&self) {
         let mut views = self.shared().lookup.view.subscribe();
         loop {
-            let peers = self.renew().1.coherence.unverified().0.clone();
-            join_all(peers.iter().map(|peer| self.verify(peer))).await;
+            if self.renew().1.is_unregistered {
+                self.confirm_group().await;
+            } else {
+                let peers = self.renew().1.coherence.unverified().0.clone();
+                join_all(peers.iter().map(|peer| self.verify(peer, None))).await;
+            }
             let _ = timeout(self.shared().context.config.profile.gossip_interval, views.changed()).await;
         }
     }
 
-    async fn verify(&self, peer: &Participant) -> Option<()> {
+    /// Asks all peers for their promise. Without a peer, nobody would notice that another node has registered.
+    async fn confirm_group(&self) {
+        let group = self.group();
+        let promise = self.shared().context.config.profile.idle_timeout;
+        let until = Instant::now() + promise;
+        let peers: Vec<_> = group.participants.iter().filter(|peer| peer.node != *group.view.me()).cloned().collect();
+        let replies = join_all(peers.iter().map(|peer| self.verify(peer, Some(promise)))).await;
+        if !replies.is_empty() && replies.iter().all(Option::is_some) {
+            self.renew().1.confirmed = Some((group.digest, until));
+        }
+    }
+
+    async fn verify(&self, peer: &Participant, promise: Option<Duration>) -> Option<()> {
         let (compare, epoch) = {
             let (group, standing) = self.renew();
             let from = group.on(group.view.me())?.clone();
             let missed = standing.coherence.missed_by(peer);
-            (Compare { from, missed, group: group.digest }, standing.coherence.unverified().1)
+            (Compare { from, missed, promise, group: group.digest }, standing.coherence.unverified().1)
         };
         let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;
         let (_, mut standing) = self.renew();
@@ -111,6 +145,9 @@ impl Local {
     pub(super) async fn on_compare(self: Arc<Self>, _: Key, compare: Compare) -> Option<u64> {
         let (group, mut standing) = self.renew();
         (compare.group == group.digest).then(|| {
+            if let Some(until) = compare.promise.and_then(|promise| Instant::now().checked_add(promise)) {
+                standing.promises.insert(compare.from.clone(), until);
+            }
             self.learn(&mut standing, &compare.from, compare.missed);
             standing.coherence.missed_by(&compare.from)
         })

@@ -1,6 +1,7 @@
 //! The state of a cache on one running node.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -110,11 +111,24 @@ pub(super) struct Standing {
     pub(super) checked: Instant,
     /// Since when the node has had no lease.
     pub(super) in_doubt_since: Option<Instant>,
+    /// Whether this node's record in etcd may have expired.
+    pub(super) is_unregistered: bool,
+    /// The digest of the group that all peers have confirmed meanwhile, and the end of their promises.
+    pub(super) confirmed: Option<(u64, Instant)>,
+    /// Until when this node has promised each such peer that no invalidation skips it.
+    pub(super) promises: BTreeMap<Participant, Instant>,
 }
 
 impl Local {
     pub(super) fn new(home: Home, settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
-        let standing = Standing { coherence: Coherence::default(), checked: Instant::now(), in_doubt_since: None };
+        let standing = Standing {
+            coherence: Coherence::default(),
+            checked: Instant::now(),
+            in_doubt_since: None,
+            is_unregistered: false,
+            confirmed: None,
+            promises: BTreeMap::new(),
+        };
         Self {
             store: Store::new(settings.max_bytes, codec.size_bytes, home.shared.context.rng().random()),
             group: CurrentGroup::new(&home.shared, settings.id()),

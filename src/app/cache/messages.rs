@@ -114,6 +114,9 @@ pub(super) enum Round {
 pub(super) struct Compare {
     pub(super) from: Participant,
     pub(super) missed: u64,
+    /// Asks the receiver to count no invalidation that skips the sender, for this long. Release 0.5.0 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) promise: Option<Duration>,
     pub(super) group: u64,
 }
 

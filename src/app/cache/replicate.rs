@@ -13,10 +13,7 @@ use super::{
     messages::{Peek, Replicate},
 };
 use crate::{
-    core::{
-        membership::MemberState,
-        services::{Group, Participant},
-    },
+    core::services::{Group, Participant},
     key::Key,
 };
 
@@ -70,12 +67,9 @@ impl Local {
         };
         context.services.departing.run_until_cancelled(follow).await;
         let hand_off = async {
-            views
-                .wait_for(|_| {
-                    self.group().on(&context.name).is_none() || !self.group().is(&context.name, MemberState::Serving)
-                })
-                .await;
-            self.repair(&before, Instant::now()).await;
+            if self.group().on(&context.name).is_some() && self.home.is_departure_announced().await {
+                self.repair(&before, Instant::now()).await;
+            }
         };
         let _ = timeout(context.config.drain_timeout, hand_off).await;
     }

@@ -67,7 +67,7 @@ impl Driver {
                 biased;
                 () = self.take_steps() => {}
                 () = self.host.overdue.cancelled() => {
-                    self.host.report_loss(&self.key, "no other node took it within the handoff timeout");
+                    self.host.report_loss(&self.key, "no other node took it before this one stopped");
                     // The entry stays, so that no successor starts beside an instance that is still stopping.
                     self.entry(|entry| entry.answer_callers(&Ok(None)));
                 }

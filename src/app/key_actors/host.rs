@@ -20,7 +20,7 @@ use crate::{
         Group, Silences,
         handoff::{Handoff, Place, Slot, Vote},
     },
-    key::Key,
+    key::{Key, NodeName},
 };
 
 pub(super) const SUPERSEDED: &str = "another instance with a higher fence has replaced it";
@@ -139,10 +139,14 @@ impl Host {
         let context = &self.home.shared.context;
         let mut silences = self.silences.lock().expect("no panic under this lock");
         for node in silences.observe(context.uptime(), &self.group()) {
-            warn!(actor = self.protocol.name(), %node, "a host has died; the state of its actors is lost, unless it returns");
-            context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
+            self.report_death(&node);
         }
         silences
+    }
+
+    pub(super) fn report_death(&self, node: &NodeName) {
+        warn!(actor = self.protocol.name(), %node, "a host has died; the state of its actors is lost, unless it returns");
+        self.home.shared.context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns this node's vote on a key that it does not have.

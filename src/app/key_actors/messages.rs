@@ -7,7 +7,7 @@ use super::payload::Payload;
 use crate::{
     app::services::calls::Call,
     core::services::{
-        Participant,
+        Participant, Testimony,
         handoff::{Verdict, Vote},
     },
     key::NodeName,
@@ -147,4 +147,13 @@ mod tests {
         assert_eq!(encode(&[Vote::Vacant, Vote::Busy, Vote::OtherVersion]), &b"\x83fVacantdBusylOtherVersion"[..]);
         assert_eq!(encode(&[Verdict::Keep, Verdict::Taken, Verdict::Superseded]), &b"\x83dKeepeTakenjSuperseded"[..]);
     }
+}
+
+/// Passes on a silence that a stopping node has witnessed, or only asks whether the receiver lives. The reply says whether it stays.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Inherit(pub(super) Option<Testimony>);
+
+impl Call for Inherit {
+    type Reply = bool;
+    const METHOD: &'static str = "inherit";
 }

@@ -21,6 +21,7 @@
 //! | `service` | registers an actor type, and handles its messages |
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
 //! | `mover` | moves the actors that belong elsewhere, some at a time |
+//! | `witness` | passes on the silent hosts when this node stops |
 //! | `hosting` | the application's switch and counters |
 //! | `instance` | one running actor and the queue of its callers |
 //! | `legacy`, `surrendered` | handoffs with members of release 0.3.0 |
@@ -44,6 +45,7 @@ mod protocol;
 mod route;
 mod service;
 mod surrendered;
+mod witness;
 
 pub use self::{
     actor::{Activation, KeyActor},

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use tokio::{sync::oneshot, time::timeout};
+use tracing::warn;
 
 use super::host::Host;
 use crate::{core::services::handoff::Place, key::Key};
@@ -44,7 +45,14 @@ impl Host {
     /// its transfer.
     pub(super) async fn limit_departure(self: Arc<Self>) {
         self.home.shared.context.services.departing.cancelled().await;
-        while timeout(self.home.handoff_timeout.saturating_mul(2), self.handed_off.notified()).await.is_ok() {}
+        if self.home.is_departure_announced().await {
+            while timeout(self.home.handoff_timeout.saturating_mul(2), self.handed_off.notified()).await.is_ok() {}
+        } else {
+            warn!(
+                actor = self.protocol.name(),
+                "no node takes the actors, because etcd has not recorded that this one stops"
+            );
+        }
         self.overdue.cancel();
     }
 }

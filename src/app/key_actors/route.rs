@@ -129,7 +129,11 @@ impl Route<'_> {
     fn check_type(&self, group: &Group) -> Result<(), MessageError> {
         let view = &group.view;
         let id = self.protocol.service_id();
-        let present = view.members().filter(|it| it.state.is_alive() || view.ring().nodes().contains(&it.name));
+        let present = view.members().filter(|it| {
+            it.state.is_alive()
+                || (it.is_disposable() && it.state == MemberState::Left)
+                || view.ring().nodes().contains(&it.name)
+        });
         let mut hosts = present.filter(|member| !member.observer);
         if group.is(view.me(), MemberState::Joining)
             || hosts.any(|host| host.is_legacy_host() || host.services().any(|other| other == (&id.name, id.version)))

@@ -67,6 +67,7 @@ impl Service for ActorType {
         });
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
         let handlers = serve(handlers, service, &self.link, Host::on_offer);
+        let handlers = serve(handlers, service, &self.link, Host::on_inherit);
         serve(handlers, service, &self.link, Host::on_release)
     }
 
@@ -78,6 +79,7 @@ impl Service for ActorType {
         context.spawn(host.clone().limit_departure());
         if host.has_state {
             context.spawn(host.clone().watch_hosts());
+            context.spawn(context.services.holders.track_future(host.clone().testify_on_departure()));
         }
     }
 }
@@ -135,6 +137,7 @@ impl Host {
         let (caller, located) = oneshot::channel();
         self.with_entry(key, |entry| match &entry.instance {
             Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
+            None if self.overdue.is_cancelled() => drop(caller),
             None => {
                 entry.callers.retain(|caller| !caller.is_closed());
                 if entry.callers.is_empty() {

@@ -12,6 +12,9 @@ use crate::{
     runtime::Shared,
 };
 
+/// Longer than an election in etcd, and well within the 30 s that Kubernetes gives a pod to stop.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// An actor type or a cache that was given to a node's builder.
 pub(crate) trait Service: Send + Sync {
     fn id(&self) -> ServiceId;
@@ -30,6 +33,16 @@ pub(crate) struct Home {
     pub(crate) waits: Arc<deadlock::Waits>,
     pub(crate) handoff_timeout: Duration,
     pub(crate) grace_period: Duration,
+}
+
+impl Home {
+    /// Waits until the others can know that this node stops. Returns false if they cannot, because etcd is unreachable.
+    pub(crate) async fn is_departure_announced(&self) -> bool {
+        let announced = self.shared.lookup.view.wait_for(|view| !view.is_staying(view.me()));
+        let is_announced = tokio::time::timeout(ANNOUNCE_TIMEOUT, announced).await.is_ok();
+        // Gossip needs nobody for that, so only a pause of this process has delayed it.
+        is_announced || self.shared.lifecycle.registered_until.load().is_none()
+    }
 }
 
 /// Computes the group of a service once for each view.

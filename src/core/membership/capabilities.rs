@@ -35,6 +35,11 @@ impl Capability<'static> {
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
 
+    /// Keeps nothing across a restart; see [`Member::is_disposable`](super::Member::is_disposable). Depends on the node.
+    pub(crate) const DISPOSABLE: Self = Self("disposable");
+    /// Takes over the silent hosts that a stopping member has witnessed. Only a node with services announces it.
+    pub(crate) const SILENCES: Self = Self("silences");
+
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
     /// Those of this build.

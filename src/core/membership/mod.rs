@@ -27,7 +27,7 @@
 //! - **Data moves only after membership has settled**, because plans based on a partial view are undone at once. A
 //!   joining node's wait is capped, since each node that starts serving changes the ring again.
 //! - **Serving and ready differ.** A node without reachable seeds serves, because it may have the last copy. It
-//!   becomes ready only if it has been a member (`readiness`).
+//!   becomes ready only if it has been a member (`readiness`), or if it is disposable and its own only seed (`seeds`).
 //! - **Stopped and dead nodes stay on the ring** for `repair_delay`, so a restart moves nothing. After a mass failure
 //!   they stay until enough return, which suspends repairs without a rule in the balancer.
 //! - **A node that lost its disk and clock** learns its last incarnation from peers, and takes a later one, as in SWIM.
@@ -67,9 +67,9 @@ pub(crate) use self::{
     obstacle::Explained,
     readiness::{Startup, lone_start_delay},
     removals::REMOVALS_MAX,
-    roster::{GONE_GRACE, Roster},
+    roster::{GONE_GRACE, Roster, UNLISTED_MAX, Unlisted},
     saved::SavedRoster,
-    seeds::Joining,
+    seeds::{Joining, Solitude},
     serves::Serves,
     services::{ServiceId, Services},
     settings::{SharedSettings, is_origin_setting},

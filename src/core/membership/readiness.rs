@@ -31,6 +31,7 @@ pub(crate) struct Startup {
     pub(crate) can_sync: bool,
     /// Whether it knows all keys that the live members announce.
     pub(crate) is_caught_up: bool,
+    /// Whether it has seeds that may be other nodes.
     pub(crate) has_seeds: bool,
 }
 

@@ -31,12 +31,24 @@ pub(crate) struct Services {
     pub(crate) ids: BTreeSet<ServiceId>,
     /// See [`Capability::NO_DATA`].
     pub(crate) has_no_data: bool,
+    /// See [`Member::is_disposable`].
+    pub(crate) is_disposable: bool,
+    /// Whether the node hosts no actors until its application says so.
+    pub(crate) defers_hosting: bool,
+    /// Whether it announces only what release 0.5.0 does, for a test.
+    pub(crate) is_previous_release: bool,
 }
 
 impl Services {
     /// Lists the capabilities that announce them.
     pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
-        self.ids.iter().map(ServiceId::to_string).chain(self.has_no_data.then(|| Capability::NO_DATA.0.to_owned()))
+        let flags = [
+            (Capability::NO_DATA, self.has_no_data),
+            (Capability::DISPOSABLE, self.is_disposable),
+            (Capability::SILENCES, !self.ids.is_empty() && !self.is_previous_release),
+        ];
+        let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());
+        self.ids.iter().map(ServiceId::to_string).chain(set)
     }
 }
 

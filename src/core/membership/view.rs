@@ -64,6 +64,13 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns whether it has gossip, and neither a provider nor a data folder, like an application's pod. Such a member is not
+    /// expected back. It leaves for good when it stops, and is unlisted ten minutes after a crash.
+    #[must_use]
+    pub fn is_disposable(&self) -> bool {
+        self.capabilities.has(Capability::DISPOSABLE)
+    }
+
     /// Returns whether it has no provider, and is on the ring only for its actors or caches.
     pub(crate) fn has_no_data(&self) -> bool {
         self.capabilities.has(Capability::NO_DATA)

@@ -92,10 +92,17 @@ impl Group {
     /// Lists the nodes that may host the actor of `key`, best first. A legacy member assumes that every node has every
     /// actor type, so all nodes assume that while one is alive.
     pub(crate) fn hosts(&self, key: &Key) -> impl Iterator<Item = &NodeName> {
+        self.serving(key).filter(|node| self.may_host(node))
+    }
+
+    /// Lists the members that [`Group::hosts`] chooses from.
+    pub(crate) fn all_hosts(&self) -> impl Iterator<Item = &Member> {
+        self.view.members().filter(|it| it.state == MemberState::Serving && it.is_eligible() && self.may_host(&it.name))
+    }
+
+    fn may_host(&self, node: &NodeName) -> bool {
         let knows_members = !self.is(self.view.me(), MemberState::Joining);
-        self.serving(key).filter(move |node| {
-            knows_members && !self.excused.contains(node) && (!self.legacy.is_empty() || self.on(node).is_some())
-        })
+        knows_members && !self.excused.contains(node) && (!self.legacy.is_empty() || self.on(node).is_some())
     }
 
     /// Decides where the actor of `key` belongs. Its state goes to another version only if its own has no host left.

@@ -22,5 +22,5 @@ pub(crate) use self::{
     coherence::Coherence,
     group::{Group, Participant},
     reload::{Reload, ReloadStep},
-    silence::Silences,
+    silence::{Silences, Testimony},
 };

@@ -1,13 +1,24 @@
 //! Tracks the hosts of an actor type that have fallen silent (pure). Such a host may only be paused, and return with its state.
+//!
+//! Only the nodes that saw a host alive notice its silence. One that stops within the grace period passes its [`Testimony`] on.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
 
 use super::{
     group::{Group, Participant},
     handoff::Vote,
 };
 use crate::{
-    core::membership::{MemberState, ServiceId},
+    core::{
+        membership::{MemberState, ServiceId},
+        placement::Ring,
+    },
     key::{Key, NodeName},
 };
 
@@ -29,10 +40,42 @@ pub(crate) struct Silences {
 }
 
 struct Silence {
-    since: Duration,
-    /// The groups by which it may hold a key.
-    groups: Vec<Arc<Group>>,
+    awaited_until: Duration,
+    /// The placements by which it may hold a key.
+    placements: Vec<Placement>,
     is_reported: bool,
+}
+
+/// The names and weights of the members that host an actor type.
+type Hosts = Vec<(NodeName, u32)>;
+
+enum Placement {
+    Witnessed(Arc<Group>),
+    Inherited(Hosts, Box<Ring>),
+}
+
+impl Placement {
+    fn host_of(&self, key: &Key) -> Option<&NodeName> {
+        match self {
+            Self::Witnessed(group) => group.hosts(key).next(),
+            Self::Inherited(_, ring) => ring.walk(key).next(),
+        }
+    }
+
+    fn hosts(&self) -> Hosts {
+        match self {
+            Self::Witnessed(group) => group.all_hosts().map(|member| (member.name.clone(), member.weight)).collect(),
+            Self::Inherited(hosts, _) => hosts.clone(),
+        }
+    }
+}
+
+/// A silence whose grace period has not ended. This is also a wire type.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Testimony {
+    pub(crate) host: Participant,
+    remaining: Duration,
+    placements: BTreeSet<Hosts>,
 }
 
 impl Silences {
@@ -58,12 +101,13 @@ impl Silences {
             if same_start.is_some_and(|member| member.state.is_alive()) {
                 continue;
             }
-            let may_return = same_start.is_some_and(|member| member.state == MemberState::Dead);
-            let is_awaited = may_return && now - silence.since < self.grace;
+            let is_unlisted = group.view.member(&host.node).is_none();
+            let may_return = is_unlisted || same_start.is_some_and(|member| member.state == MemberState::Dead);
+            let is_awaited = may_return && now < silence.awaited_until;
             if !is_awaited && !std::mem::replace(&mut silence.is_reported, true) {
                 lost.push(host.node.clone());
             }
-            if is_awaited || (may_return && now - silence.since < SILENCE_MAX) {
+            if is_awaited || (may_return && now.saturating_sub(silence.awaited_until) < SILENCE_MAX) {
                 self.silent.insert(host, silence);
             }
         }
@@ -74,7 +118,7 @@ impl Silences {
     pub(crate) fn vote(&self, key: &Key) -> Vote {
         let mut vote = Vote::Vacant;
         for (host, silence) in &self.silent {
-            if silence.groups.iter().any(|group| group.hosts(key).next() == Some(&host.node)) {
+            if silence.placements.iter().any(|placement| placement.host_of(key) == Some(&host.node)) {
                 if !silence.is_reported {
                     return Vote::Awaited;
                 }
@@ -82,6 +126,32 @@ impl Silences {
             }
         }
         vote
+    }
+
+    /// Returns the silences that are not reported yet.
+    pub(crate) fn testify(&self, now: Duration) -> Vec<Testimony> {
+        let open = self.silent.iter().filter(|(_, silence)| !silence.is_reported);
+        open.map(|(host, silence)| Testimony {
+            host: host.clone(),
+            remaining: silence.awaited_until.saturating_sub(now),
+            placements: silence.placements.iter().map(Placement::hosts).collect(),
+        })
+        .collect()
+    }
+
+    /// Takes over a silence from a node that stops.
+    pub(crate) fn inherit(&mut self, now: Duration, testimony: Testimony) {
+        let awaited_until = now + testimony.remaining.min(self.grace);
+        let silence = self.silent.entry(testimony.host).or_insert(Silence {
+            awaited_until,
+            placements: Vec::new(),
+            is_reported: false,
+        });
+        let known: BTreeSet<Hosts> = silence.placements.iter().map(Placement::hosts).collect();
+        for hosts in testimony.placements.difference(&known) {
+            let ring = self.current.view.ring().with_members(hosts.iter().cloned());
+            silence.placements.push(Placement::Inherited(hosts.clone(), Box::new(ring)));
+        }
     }
 
     fn change_group(&mut self, now: Duration, group: &Arc<Group>) {
@@ -96,8 +166,9 @@ impl Silences {
             let is_idle = before.view.member(&host.node).and_then(|member| member.idle_after(&service)) >= Some(claims);
             let has_restarted = before.is(&host.node, MemberState::Serving) && group.view.is_alive(&host.node);
             if !is_idle && (has_restarted || group.is(&host.node, MemberState::Dead)) {
-                let groups = self.earlier.iter().map(|(_, group)| group.clone()).collect();
-                self.silent.insert(host.clone(), Silence { since: now, groups, is_reported: false });
+                let placements = self.earlier.iter().map(|(_, group)| Placement::Witnessed(group.clone())).collect();
+                self.silent
+                    .insert(host.clone(), Silence { awaited_until: now + self.grace, placements, is_reported: false });
             }
         }
     }

@@ -198,7 +198,7 @@ async fn large_gossip_is_sent_compressed_and_delivered_unchanged() {
     let message = Bytes::from(vec![7; 10_000]);
     a.net.peer(b.net.advertise(), None).await.unwrap();
     let mut received = b.inbound.last_gossip.subscribe();
-    a.net.gossip(b.net.advertise(), message.clone());
+    a.net.gossip(b.net.advertise(), message.clone(), |_| true);
     tokio::time::timeout(TIMEOUT, received.changed()).await.unwrap().unwrap();
     assert_eq!(*received.borrow(), message);
     assert!(matches!(a.net.gossip_sent(), (1, 1..100, 10_000)), "{:?}", a.net.gossip_sent());

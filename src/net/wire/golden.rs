@@ -77,6 +77,7 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Explained(Box::new(report)), "07026e3101010101017601030001fb2c010101017707");
     pinned(&Reply::Refused(Rejection::Elsewhere { ring: 7 }), "030507");
     pinned(&Reply::Refused(Rejection::Unreachable("m".into())), "0306016d");
+    pinned(&Reply::Refused(Rejection::NotForwarded("m".into())), "0308016d");
     let busy = Rejection::Busy { retry_after_ms: 300 };
     pinned(&Reply::Refused(busy), "0307fb2c01");
     pinned(&call(PullGone), "0108");

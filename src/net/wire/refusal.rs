@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::revision::REVISION_VERDICTS;
+
 /// Why a node refuses a call or a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Rejection {
@@ -19,10 +21,23 @@ pub(crate) enum Rejection {
     /// ring.
     #[error("it neither holds nor owns the key according to its ring {ring:016x}")]
     Elsewhere { ring: u64 },
-    /// The node was asked to pass a request on, and cannot reach the target.
+    /// The node was asked to pass a request on, and has no response from the target. That may have got the request.
     #[error("it cannot reach the node either: {0}")]
     Unreachable(String),
     /// As [`Rejection::Overloaded`], with the time to wait before another try.
     #[error("it is overloaded")]
     Busy { retry_after_ms: u32 },
+    /// The node was asked to pass a request on, and has not sent it, because it has no connection to the target.
+    #[error("it cannot reach the node either: {0}")]
+    NotForwarded(String),
+}
+
+impl Rejection {
+    /// Returns the rejection as a peer of this revision understands it.
+    pub(crate) fn for_revision(self, revision: u16) -> Self {
+        match self {
+            Self::NotForwarded(reason) if revision < REVISION_VERDICTS => Self::Unreachable(reason),
+            rejection => rejection,
+        }
+    }
 }

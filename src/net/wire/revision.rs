@@ -35,7 +35,8 @@ pub(crate) const REVISION_CAUSES: u16 = 9;
 /// `StreamHeader::Multiplex`.
 pub(crate) const REVISION_CONCERNS: u16 = 10;
 
-/// The first revision that knows `ValidateWaiting`, `AskOrigin`, `HasFailed`, `FailedCheck` and `StaleReason::Revoked`.
+/// The first revision that knows `ValidateWaiting`, `AskOrigin`, `HasFailed`, `FailedCheck`, `StaleReason::Revoked` and
+/// `Rejection::NotForwarded`.
 pub(crate) const REVISION_VERDICTS: u16 = 11;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP

@@ -8,7 +8,7 @@ use rand::{
     seq::{IndexedRandom, SliceRandom},
 };
 
-use super::{aimed, one_fault, parts::ms};
+use super::{aimed, one_fault, parts::ms, pods};
 use crate::{
     model::Link,
     script::{BuiltinApp, Cluster, ETCD_MEMBERS, Fault, FaultKind, Left, Name, Script, Sickness, SicknessKind},
@@ -69,6 +69,9 @@ pub fn draw_builtin(app: BuiltinApp, seed: u64) -> Script {
 /// Like [`draw_builtin`], with another shape.
 #[must_use]
 pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Script {
+    if app == BuiltinApp::Pods {
+        return pods::draw(seed);
+    }
     let rng = &mut StdRng::seed_from_u64(seed.rotate_left(43));
     let faults = match rng.random_bool(0.15) {
         _ if wanted.has_one_fault => Faults::OneAtATime,

@@ -64,6 +64,11 @@ impl Entry {
         matches!(self.member.state, MemberState::Dead | MemberState::Away)
     }
 
+    /// Returns whether its absence is worth saving, and reporting to others.
+    pub(crate) fn is_lasting(&self) -> bool {
+        !self.member.observer && !self.member.is_disposable()
+    }
+
     pub(crate) fn is_on_ring(&self) -> bool {
         use MemberState::{Joining, Leaving, Serving};
         let present = matches!(self.member.state, Serving | Joining | Leaving) || self.is_missed();

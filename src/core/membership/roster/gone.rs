@@ -36,6 +36,8 @@ impl Roster {
                     entry.settled = false;
                     entry.is_only_remembered = false;
                 }
+                // A report does not say that its member is disposable.
+                Some(entry) if entry.member.is_disposable() => {}
                 Some(entry) if entry.gone_at.is_some() && entry.member.incarnation < seen.incarnation => {
                     let name = seen.name.clone();
                     let age = departed.age;
@@ -80,6 +82,7 @@ impl Roster {
             let outlives = known.is_some_and(|known| known.state.is_alive() || known.incarnation > incarnation);
             let outlives = outlives || rumoured;
             if name != self.me && !outlives && self.removals.learn(now, &name, incarnation, age) {
+                self.remember_address(now, &name);
                 self.drop_gone(&name);
             }
         }
@@ -129,7 +132,7 @@ impl Roster {
     /// Returns the members that are gone, as far as this node remembers or was told, without observers, which had
     /// nothing; and the removals.
     pub(crate) fn departed(&self, now: Duration) -> GoneMembers {
-        let gone = self.entries.values().filter(|entry| !entry.member.observer && !self.withholds(now, entry));
+        let gone = self.entries.values().filter(|entry| entry.is_lasting() && !self.withholds(now, entry));
         let gone = gone.filter_map(|entry| {
             let Member { name, incarnation, address, weight, state, .. } = &entry.member;
             let name = name.clone();
@@ -183,7 +186,7 @@ impl Roster {
 
     /// Returns the digest of the dead members, including unconfirmed ones, and of the removals.
     pub(crate) fn gone_digest(&self, now: Duration) -> u64 {
-        let dead = self.entries.values().filter(|entry| entry.is_missed() && !entry.member.observer);
+        let dead = self.entries.values().filter(|entry| entry.is_missed() && entry.is_lasting());
         let dead = dead.map(|entry| (&entry.member.name, entry.member.incarnation));
         let unconfirmed = self.unconfirmed.values().map(|(_, rumour)| (&rumour.seen.name, rumour.seen.incarnation));
         let each = dead.chain(unconfirmed).map(|(name, incarnation)| digest_of(DEAD, name, incarnation));

@@ -18,7 +18,9 @@
 //! 8. A member that accepts no new keys stays on the ring: it keeps its keys, and the view skips it for others.
 //! 9. Zones are in effect while every member on the ring has one.
 //! 10. A restart forgets no member (see `restart`).
+//! 11. Rules 5, 6 and 10 and mass failures do not concern disposable members (see `disposable`).
 
+mod disposable;
 mod entry;
 mod gone;
 mod restart;
@@ -31,10 +33,12 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::disposable::{UNLISTED_MAX, Unlisted};
 use crate::{
     config::NodeConfig,
     core::{
         membership::{
+            capabilities::Capability,
             gone::GONE_MAX,
             mass_failure::{MassFailure, MassFailurePolicy},
             node_info::{AdvertisedState, LedgerDigest, Role},
@@ -75,6 +79,7 @@ pub(crate) struct Roster {
     /// Members that others remember and that never showed a heartbeat here, and since when this node knows them.
     unconfirmed: BTreeMap<NodeName, (Duration, Departed)>,
     removals: Removals,
+    unlisted: Vec<Unlisted>,
     /// Whether there is a change that the last view does not show.
     is_stale: bool,
     ring: Arc<Ring>,
@@ -110,6 +115,7 @@ impl Roster {
             entries: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
             removals: Removals::default(),
+            unlisted: Vec::new(),
             is_stale: false,
             ring: Arc::new(Ring::build([], RingOptions::default())),
             on_ring: Vec::new(),
@@ -157,6 +163,7 @@ impl Roster {
             self.take_in(now, seen);
         }
         self.believe_unconfirmed(now);
+        self.unlist_disposable(now);
         self.forget_oldest();
         let brake = self.brake;
         self.brake = self.judge_losses(now);
@@ -213,11 +220,14 @@ impl Roster {
 
     fn take_in(&mut self, now: Duration, seen: Observation) {
         let was_away = self.entries.get(&seen.name).is_some_and(|known| known.member.state == MemberState::Away);
+        let is_gone_disposable = !seen.alive && seen.facts.settings.capabilities().has(Capability::DISPOSABLE);
+        let has_left = self.entries.get(&seen.name).is_some_and(|known| known.member.state == MemberState::Left);
         let state = match (seen.facts.state, seen.alive) {
             (AdvertisedState::Left, _) => MemberState::Left,
             (AdvertisedState::Away, _) => self.away_or_dead(now, &seen.name),
             // Its next start counts as alive only after several heartbeats.
             (_, false) if was_away => self.away_or_dead(now, &seen.name),
+            (_, false) if has_left && is_gone_disposable => MemberState::Left,
             (_, false) => MemberState::Dead,
             (AdvertisedState::Leaving, true) => MemberState::Leaving,
             (AdvertisedState::Joining, true) => MemberState::Joining,
@@ -231,7 +241,8 @@ impl Roster {
         let known = self.entries.get(&seen.name);
         if known.is_none() && !state.is_alive() {
             // Its heartbeats may just not have arrived yet.
-            if seen.facts.role != Role::Observer && state == MemberState::Dead && self.unconfirmed.len() < GONE_MAX {
+            let is_lasting = seen.facts.role != Role::Observer && !is_gone_disposable;
+            if is_lasting && state == MemberState::Dead && self.unconfirmed.len() < GONE_MAX {
                 let name = seen.name.clone();
                 let age = Duration::ZERO;
                 self.is_stale |= !self.unconfirmed.contains_key(&name);
@@ -308,9 +319,11 @@ impl Roster {
         );
     }
 
-    /// Drops the oldest departed members, observers first.
+    /// Drops the oldest departed members, observers and disposable ones first.
     fn forget_oldest(&mut self) {
-        let age = |entry: &Entry| Some((!entry.member.observer, entry.gone_at?, entry.member.name.clone()));
+        let age = |entry: &Entry| {
+            Some((entry.gone_at.is_some() && entry.is_lasting(), entry.gone_at?, entry.member.name.clone()))
+        };
         let mut gone: Vec<_> = self.entries.values().filter_map(age).collect();
         if gone.len() > GONE_MAX {
             gone.sort();
@@ -322,7 +335,8 @@ impl Roster {
 
     /// Counts only members that have not lost their place yet: the others were handled before.
     fn judge_losses(&self, now: Duration) -> Option<MassFailure> {
-        let keepers = || self.entries.values().filter(|entry| entry.settled && entry.member.is_eligible());
+        let keepers =
+            || self.entries.values().filter(|entry| entry.settled && entry.member.is_eligible() && entry.is_lasting());
         let alive = keepers().filter(|entry| entry.member.state.is_alive()).count();
         let dead = keepers().filter(|entry| entry.is_missed());
         let pause_end = |entry: &Entry| entry.pause_end(self.brake_policy.pause);
@@ -340,7 +354,8 @@ impl Roster {
         let braked = self.braked_at.is_some_and(|braked| now < braked + self.repair_delay);
         for entry in self.entries.values_mut().filter(|entry| entry.is_missed()) {
             let is_recent = entry.gone_at.is_some_and(|gone| now < gone + self.repair_delay);
-            let is_paused = braked && entry.pause_end(self.brake_policy.pause).is_some_and(|end| now < end);
+            let is_paused =
+                braked && entry.is_lasting() && entry.pause_end(self.brake_policy.pause).is_some_and(|end| now < end);
             entry.settled &= is_recent || is_paused;
         }
         let on_ring: Vec<_> = self

@@ -90,8 +90,8 @@ impl Roster {
     }
 
     fn entries_to_save(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.values().filter(|Entry { member, .. }| {
-            member.name != self.me && !member.observer && !member.serves_other && member.state != MemberState::Left
+        self.entries.values().filter(|entry| entry.is_lasting()).filter(|Entry { member, .. }| {
+            member.name != self.me && !member.serves_other && member.state != MemberState::Left
         })
     }
 

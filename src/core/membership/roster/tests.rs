@@ -612,3 +612,40 @@ fn the_ring_that_release_0_4_saved_is_restored() {
     assert_eq!(ring_of(&view), ["a", "b"]);
     assert!(view.supports(&name("b"), Capability::DENY));
 }
+
+fn pod(who: &str, incarnation: u64, alive: bool, state: AdvertisedState) -> Observation {
+    let mut seen = seen(who, incarnation, alive, state);
+    seen.facts.settings = seen.facts.settings.with_capabilities([Capability::DISPOSABLE.0.to_owned()].into_iter());
+    seen
+}
+
+#[test]
+fn crashed_pods_are_no_mass_failure_and_are_unlisted_but_probed() {
+    let mut roster = Roster::new(name("a"), DELAY, BRAKE);
+    let serving = |who: &str| pod(who, 1, true, AdvertisedState::Serving);
+    roster.observe(at(0), (0..100).map(|number| serving(&format!("p{number}"))).chain([serving("a")]).collect());
+    let view = roster.observe(at(1), vec![serving("a")]).unwrap();
+    assert_eq!((view.members().count(), view.brake()), (101, None));
+    assert!(roster.departed(at(1)).gone.is_empty());
+
+    assert_eq!(roster.observe(at(601), vec![serving("a")]).unwrap().members().count(), 1);
+    assert_eq!(roster.unlisted().len(), UNLISTED_MAX);
+    assert!(roster.observe(at(602), vec![serving("a"), serving("p99")]).unwrap().is_alive(&name("p99")));
+    assert_eq!(roster.unlisted().len(), UNLISTED_MAX - 1);
+}
+
+#[test]
+fn a_pod_that_has_left_may_return_and_is_otherwise_forgotten() {
+    let mut roster = Roster::new(name("a"), DELAY, BRAKE);
+    let mut observe = |seconds, other: Option<Observation>| {
+        roster.observe(at(seconds), other.into_iter().chain([pod("a", 1, true, AdvertisedState::Serving)]).collect());
+        assert!(roster.unlisted().is_empty());
+        roster.view().member(&name("b")).map(|member| member.state)
+    };
+    observe(0, Some(pod("b", 1, true, AdvertisedState::Serving)));
+    observe(1, Some(pod("b", 1, true, AdvertisedState::Left)));
+    assert_eq!(observe(5, Some(pod("b", 2, false, AdvertisedState::Joining))), Some(MemberState::Left));
+    assert_eq!(observe(6, Some(pod("b", 2, true, AdvertisedState::Serving))), Some(MemberState::Serving));
+    observe(7, Some(pod("b", 2, true, AdvertisedState::Left)));
+    assert_eq!(observe(97, None), None);
+}
