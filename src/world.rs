@@ -32,6 +32,16 @@ pub type Socket = (Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>);
 /// The QUIC crypto configurations for incoming and outgoing connections.
 pub type Sessions = (Arc<dyn crypto::ServerConfig>, Arc<dyn crypto::ClientConfig>);
 
+/// A step of an application, for [`World::before`].
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Step<'a> {
+    /// An actor of this type replies.
+    Reply(&'a str),
+    /// The application invalidates keys of this cache.
+    Invalidation(&'a str),
+}
+
 /// The machine as a node sees it.
 pub trait World: Send + Sync + fmt::Debug + 'static {
     /// Binds the node's UDP socket.
@@ -84,9 +94,9 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
         false
     }
 
-    /// Returns a future that delays a reply of an actor of this type. For simulators, which inject faults there.
-    fn before_reply(&self, actor: &'static str) -> Option<BoxFuture<'static, ()>> {
-        let _ = actor;
+    /// Returns a future that delays this step of the application. For simulators, which inject faults there.
+    fn before(&self, step: Step<'_>) -> Option<BoxFuture<'static, ()>> {
+        let _ = step;
         None
     }
 

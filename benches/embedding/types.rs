@@ -1,6 +1,11 @@
-//! An application with one cache, one actor type and one durable actor type, and with four more of the kind that a feature names.
-//! It prints the time of a local cache hit and of a call.
-use std::time::{Duration, Instant};
+//! An application with one type of each kind that a feature names, or with nine if `many` is on. With all three kinds, it prints the
+//! time of a local cache hit and of a call.
+#![allow(unused)]
+
+use std::{
+    pin::Pin,
+    time::{Duration, Instant},
+};
 
 use datad_gossip::{
     Activation, Cache, Client, Durable, KeyActor, NodeBuilder,
@@ -11,8 +16,8 @@ use datad_gossip::{
     testing::Cluster,
 };
 
-const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
-const DURABLE_NAMES: [&str; 5] = ["v", "w", "x", "y", "z"];
+const NAMES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+const DURABLE_NAMES: [&str; 9] = ["r", "s", "t", "u", "v", "w", "x", "y", "z"];
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Value<const N: usize> {
@@ -70,20 +75,19 @@ impl<const N: usize> Durable for Value<N> {
 }
 
 fn register<const N: usize>(mut node: NodeBuilder, store: &MemoryStore) -> NodeBuilder {
-    if const { N == 0 || cfg!(feature = "cache") } {
+    if const { cfg!(feature = "cache") } {
         let cache = Cache::<u64, Value<N>>::builder(NAMES[N]);
         node = node.cache(&cache.loader(|_, _| async { anyhow::Ok(Some(Value::default())) }));
     }
-    if const { N == 0 || cfg!(feature = "actor") } {
+    if const { cfg!(feature = "actor") } {
         node = node.actor(|| Counter::<N>);
     }
-    if const { N == 0 || cfg!(feature = "durable") } {
+    if const { cfg!(feature = "durable") } {
         node = node.durable::<Value<N>>(store.clone());
     }
     node
 }
 
-#[allow(unused_variables)]
 async fn call<const N: usize>(client: &Client) -> anyhow::Result<()> {
     #[cfg(feature = "cache")]
     {
@@ -113,29 +117,42 @@ async fn measure(name: &str, call: impl AsyncFn(u64) -> bool) {
     println!("{name}: {} ns", rounds[rounds.len() / 2].as_nanos());
 }
 
+async fn measure_calls(nodes: usize, client: &Client) -> anyhow::Result<()> {
+    let cache = client.cache::<u64, Value<0>>(NAMES[0]).unwrap();
+    let keys = (0..100).map(|key| Key::new(key.to_string())).collect::<Result<Vec<_>, _>>()?;
+    let actor = async |key| client.actor::<Counter<0>>(&keys[key as usize]).ask(1).await.is_ok();
+    let durable = async |key| client.durable::<Value<0>>(&key).ask(1).await.is_ok();
+    measure(&format!("{nodes} nodes, local hit"), async |key| cache.get(&key).await.is_ok()).await;
+    measure(&format!("{nodes} nodes, actor call"), actor).await;
+    measure(&format!("{nodes} nodes, durable call"), durable).await;
+    Ok(())
+}
+
+type Register = fn(NodeBuilder, &MemoryStore) -> NodeBuilder;
+type Call = fn(&Client) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + '_>>;
+
+const fn of<const N: usize>() -> (Register, Call) {
+    (register::<N>, |client| Box::pin(call::<N>(client)))
+}
+
+#[cfg(not(feature = "many"))]
+const TYPES: &[(Register, Call)] = &[of::<0>()];
+#[cfg(feature = "many")]
+const TYPES: &[(Register, Call)] =
+    &[of::<0>(), of::<1>(), of::<2>(), of::<3>(), of::<4>(), of::<5>(), of::<6>(), of::<7>(), of::<8>()];
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     for nodes in [1, 3] {
         let store = MemoryStore::default();
-        let cluster = Cluster::with_config(nodes, NodeConfig::default(), move |_, node| {
-            let types = [register::<0>, register::<1>, register::<2>, register::<3>, register::<4>];
-            types.iter().fold(node, |node, register| register(node, &store))
-        })
-        .await?;
+        let setup = move |_, node| TYPES.iter().fold(node, |node, (register, _)| register(node, &store));
+        let cluster = Cluster::with_config(nodes, NodeConfig::default(), setup).await?;
         let client = cluster.client(0);
-        call::<1>(&client).await?;
-        call::<2>(&client).await?;
-        call::<3>(&client).await?;
-        call::<4>(&client).await?;
-
-        let cache = client.cache::<u64, Value<0>>(NAMES[0]).unwrap();
-        cache.invalidate(&1).await?;
-        let keys = (0..100).map(|key| Key::new(key.to_string())).collect::<Result<Vec<_>, _>>()?;
-        let actor = async |key| client.actor::<Counter<0>>(&keys[key as usize]).ask(1).await.is_ok();
-        let durable = async |key| client.durable::<Value<0>>(&key).ask(1).await.is_ok();
-        measure(&format!("{nodes} nodes, local hit"), async |key| cache.get(&key).await.is_ok()).await;
-        measure(&format!("{nodes} nodes, actor call"), actor).await;
-        measure(&format!("{nodes} nodes, durable call"), durable).await;
+        for (_, call) in TYPES {
+            call(&client).await?;
+        }
+        #[cfg(all(feature = "cache", feature = "actor", feature = "durable"))]
+        measure_calls(nodes, &client).await?;
     }
     Ok(())
 }

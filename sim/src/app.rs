@@ -14,7 +14,7 @@ use crate::{
     env::{Application, Env, Release, Store, job},
     explain,
     machine::entropy,
-    run::{Options, Outcome, run_with},
+    run::{Options, Outcome, TRIGGER, run_with},
     script::{
         Script,
         draw::{AppShape, Faults, draw_app},
@@ -141,7 +141,7 @@ impl App {
     /// it prints one line with the injected faults.
     ///
     /// # Panics
-    /// A run fails, the first seed does not repeat, or no seed reaches a [situation](App::must_reach).
+    /// A run fails, the first seed does not repeat, no trigger of a given script fires, or no seed reaches a [situation](App::must_reach).
     #[track_caller]
     pub fn sweep(&self, seeds: impl IntoIterator<Item = u64, IntoIter: Send>) {
         let mut seeds = seeds.into_iter();
@@ -158,6 +158,12 @@ impl App {
             let missed: Vec<&String> = self.situations.iter().filter(|situation| !is_reached(situation)).collect();
             assert!(missed.is_empty(), "no seed has reached {missed:?}; run more seeds, or change the workload");
         }
+        let has_triggers = self.script.as_ref().is_some_and(|script| !script.triggers.is_empty());
+        let has_fired = outcomes.iter().any(|outcome| outcome.faults.contains_key(TRIGGER));
+        assert!(
+            has_fired || !has_triggers,
+            "no trigger of the script has fired; check their targets against the timeline"
+        );
         let remark = if runs > 2 { explain::INITIALIZED } else { "" };
         explain::print(&format!("{}{remark}", explain::success(&outcomes)));
     }

@@ -49,8 +49,7 @@ pub(crate) fn success(outcomes: &[Outcome]) -> String {
         };
         *counts.entry(kind).or_default() += count;
     }
-    let aimed =
-        counts.remove(TRIGGER).map(|count| format!("; {count} of them at a read, write or reply")).unwrap_or_default();
+    let aimed = counts.remove(TRIGGER).map(|count| format!("; {count} of them aimed at an event")).unwrap_or_default();
     let faults: Vec<String> = counts.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
     let faults = if faults.is_empty() { "none".to_owned() } else { faults.join(", ") };
     let seeds = if outcomes.len() == 1 { "1 seed".to_owned() } else { format!("{} seeds", outcomes.len()) };
@@ -68,6 +67,7 @@ pub(crate) fn failure(mut options: Options, application: Option<&Application>, v
     let seed = options.seed;
     let is_shrunk = variable(SHRINK).is_some();
     if is_shrunk {
+        print(&format!("datad-sim: shrinking the script of seed {seed}, which takes dozens of runs"));
         options.script = Arc::new(smallest_with(&options, application, violation, &mut |_| {}));
     }
     options.keep = Keep::Story;
@@ -90,13 +90,15 @@ pub(crate) fn failure(mut options: Options, application: Option<&Application>, v
         );
     }
     let test = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
-    let stem = format!("{}-{seed}", test.as_deref().unwrap_or("main").replace("::", "-"));
+    let suffix = if is_shrunk { "-shrunk" } else { "" };
+    let stem = format!("{}-{seed}{suffix}", test.as_deref().unwrap_or("main").replace("::", "-"));
     let page = write(&format!("{stem}.html"), &timeline::page(&options.script, &outcome, &outcome.events));
     let script = write(&format!("{stem}.toml"), &options.script.to_toml());
     let command = test.map_or_else(|| env::args().collect::<Vec<_>>().join(" "), |test| format!("cargo test {test}"));
     let package = variable("CARGO_PKG_NAME").filter(|_| command.starts_with("cargo")).map(|name| format!(" -p {name}"));
     lines.push(format!("the run as a page: {page}"));
-    lines.push(format!("its script: {script} ({SHRINK}=1 makes it small)"));
+    let advice = if is_shrunk { String::new() } else { format!(" ({SHRINK}=1 makes it small)") };
+    lines.push(format!("its script: {script}{advice}"));
     lines.push(format!("to see it again: {SEED}={seed} {command}{}", package.unwrap_or_default()));
     lines.join("\n")
 }

@@ -81,6 +81,10 @@ fn mistakes_get_a_message() {
     let starts = AtomicU64::new(0);
     let leaky = plain("").workload(async move |_, env| env.event(starts.fetch_add(1, Ordering::Relaxed)));
     assert!(panic_of(|| leaky.sweep(1..2)).contains("state that outlives a run"));
+    let spins = plain("").workload(async |_, env| while env.is_running() {});
+    assert!(spins.run(1).violation.unwrap().detail.contains("no simulated time passes"));
+    let misses = plain("trigger = [{ at = '0s', on = 'after-write', kind = 'crash', for = '1s', target = 'typo' }]");
+    assert!(panic_of(|| misses.sweep(1..2)).contains("no trigger"));
     assert!(panic_of(|| plain("").must_reach("a full moon").sweep(1..2)).contains("a full moon"));
     assert!(panic_of(|| App::new(|_, _| panic!("no settings")).sweep(1..2)).contains("no settings"));
 }

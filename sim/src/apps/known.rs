@@ -19,9 +19,6 @@ const KNOWN: &[KnownFailure] = &[
     // Members that have missed each other's invalidations empty their caches.
     KnownFailure { script: "cache-brief-isolation", property: 53, seed: 3 },
     KnownFailure { script: "cache-isolation", property: 53, seed: 7 },
-    // Calls to actors are not relayed.
-    KnownFailure { script: "carts-cut-link", property: 52, seed: 1 },
-    KnownFailure { script: "durable-cut-link", property: 52, seed: 1 },
     // A node without its database keeps its durable actors.
     KnownFailure { script: "durable-database-refuses", property: 52, seed: 2 },
     KnownFailure { script: "durable-database-hangs", property: 52, seed: 6 },

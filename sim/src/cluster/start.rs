@@ -21,7 +21,7 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    env::before_reply,
+    env::before_step,
     machine::{
         disk::SimDisk,
         process::Process,
@@ -120,7 +120,7 @@ impl Cluster {
         let seed = self.rng.next_u64();
         let is_behind = self.upgrade && seed.is_multiple_of(2);
         let world = SimWorld::new(fabric, &machine.disk, seed, clock, skew, self.limits.clone()).behind(is_behind);
-        let world = if is_pod { world.without_data_folder() } else { world }.with_reply_hook(before_reply);
+        let world = if is_pod { world.without_data_folder() } else { world }.with_step_hook(before_step);
         let mut builder = Node::builder(machine.node_name.clone()).credentials(credentials).config(config.clone());
         builder = builder.world(Arc::new(world.saving(self.plaintext, self.lean).with_interface(machine.address.ip())));
         if let Some(etcd) = &self.etcd {

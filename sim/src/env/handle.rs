@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use datad_gossip::world::Step;
 use futures::future::{BoxFuture, join_all, select};
 use rand::{
     RngExt,
@@ -35,6 +36,8 @@ use crate::{
 
 /// How long a workload may take to return before a graceful stop.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a machine may call `is_running` at one moment.
+const ITERATIONS_MAX: u32 = 1_000_000;
 
 thread_local! {
     static PROCESSES: RefCell<Vec<(runtime::Id, Weak<Process>)>> = const { RefCell::new(Vec::new()) };
@@ -58,6 +61,8 @@ struct Process {
     phase: watch::Sender<Phase>,
     /// The numbers of the workloads that have started and not ended, from 1.
     unfinished: Mutex<Vec<usize>>,
+    /// When `is_running` was last called, and how often at that time.
+    last_asked: Mutex<(Duration, u32)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +133,7 @@ impl Env {
     #[must_use]
     pub fn is_running(&self) -> bool {
         let _ = IS_COOPERATIVE.try_with(|flag| flag.set(true));
+        self.check_time_passes();
         *self.0.phase.borrow() == Phase::Running
     }
 
@@ -248,6 +254,7 @@ impl Env {
             runtime: OnceLock::new(),
             phase: watch::Sender::new(Phase::Running),
             unfinished: Mutex::default(),
+            last_asked: Mutex::default(),
         }))
     }
 
@@ -267,6 +274,15 @@ impl Env {
         }
     }
 
+    /// Ends a loop that never waits. Computing takes no simulated time, so it would run for ever.
+    fn check_time_passes(&self) {
+        let now = self.elapsed();
+        let (at, count) = &mut *lock(&self.0.last_asked);
+        *count = if *at == now { *count + 1 } else { 0 };
+        *at = now;
+        assert!(*count < ITERATIONS_MAX, "a workload loops, but no simulated time passes; add `env.think` to its loop");
+    }
+
     /// Makes this the environment of the calling runtime.
     pub(crate) fn enter(&self) {
         self.0.runtime.get_or_init(Handle::current);
@@ -284,9 +300,11 @@ impl Env {
             self.0.run.has_worked.store(true, Ordering::Relaxed);
             lock(&self.0.unfinished).push(number);
             workload.await;
+            lock(&self.0.unfinished).retain(|other| *other != number);
         };
         self.until_stopped(counted).await;
-        lock(&self.0.unfinished).retain(|other| *other != number);
+        let cancelled = lock(&self.0.unfinished).extract_if(.., |other| *other == number).count();
+        self.0.run.cancelled_workloads.fetch_add(cancelled as u64, Ordering::Relaxed);
     }
 
     async fn until_stopped(&self, work: impl Future<Output = ()>) {
@@ -338,12 +356,17 @@ impl fmt::Debug for Env {
     }
 }
 
-/// Reports that an actor of the calling machine is about to reply.
-pub(crate) fn before_reply(actor: &'static str) -> Option<BoxFuture<'static, ()>> {
+/// Reports a step that the node of the calling machine is about to take.
+pub(crate) fn before_step(step: Step<'_>) -> Option<BoxFuture<'static, ()>> {
     let connection = Env::try_current()?.connection();
+    let (name, points): (_, &[TriggerPoint]) = match step {
+        Step::Reply(actor) => (actor, &[TriggerPoint::BeforeReply, TriggerPoint::AfterReply]),
+        Step::Invalidation(cache) => (cache, &[TriggerPoint::BeforeInvalidation]),
+        _ => return None,
+    };
+    let subject = Subject::named(name);
     Some(Box::pin(async move {
-        let subject = Subject::named(actor);
-        for point in [TriggerPoint::BeforeReply, TriggerPoint::AfterReply] {
+        for &point in points {
             connection.triggers().pass(point, &subject, &connection.machine).await;
         }
     }))

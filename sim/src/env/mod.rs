@@ -34,7 +34,7 @@ pub use self::{
 };
 pub(crate) use self::{
     disturbances::Disturbance,
-    handle::before_reply,
+    handle::before_step,
     program::{Application, Release, job},
     surroundings::Surroundings,
     triggers::Triggers,

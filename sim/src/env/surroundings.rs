@@ -31,6 +31,7 @@ pub(crate) struct Surroundings {
     pub(crate) services: BTreeMap<String, Arc<dyn Any + Send + Sync>>,
     /// Whether any workload has started.
     pub(crate) has_worked: AtomicBool,
+    pub(crate) cancelled_workloads: AtomicU64,
     pub(super) rows: Arc<Mutex<Rows>>,
     pub(super) clock: Clock,
     pub(super) trace: Trace,
@@ -50,6 +51,7 @@ impl Surroundings {
             connection: Connection::new(script, StdRng::from_rng(&mut rng), clock.clone(), trace.clone()),
             services: BTreeMap::new(),
             has_worked: AtomicBool::new(false),
+            cancelled_workloads: AtomicU64::new(0),
             rows: Arc::default(),
             clock,
             trace,

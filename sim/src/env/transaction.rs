@@ -92,9 +92,10 @@ impl Transaction {
         version
     }
 
-    /// Applies the writes, and returns the first of their rows.
+    /// Applies the writes, and returns their rows.
     pub(super) fn commit(mut self, connection: &Connection) -> Option<Subject> {
-        let first = self.written.keys().next().map(|key| Subject::row(key));
+        let mut keys = self.written.keys().cloned();
+        let subject = keys.next().map(|first| Subject { aliases: keys.collect(), ..Subject::row(&first) });
         for (key, row) in std::mem::take(&mut self.written) {
             // The checksum lets the check for determinism see the value.
             let content =
@@ -102,7 +103,7 @@ impl Transaction {
             connection.note(&format!("commits version {} of {key} ({content})", row.version));
             self.committed().insert(key, row);
         }
-        first
+        subject
     }
 
     fn encoded(&self, key: &str) -> Row<Bytes> {

@@ -21,12 +21,14 @@ const RECENT: Duration = Duration::from_secs(10);
 pub(super) struct Subject {
     pub(super) name: String,
     pub(super) target: String,
+    /// The further rows of a transaction.
+    pub(super) aliases: Vec<String>,
 }
 
 impl Subject {
     pub(super) fn named(name: impl Into<String>) -> Self {
         let name = name.into();
-        Self { target: name.clone(), name }
+        Self { target: name.clone(), name, aliases: Vec::new() }
     }
 
     /// Takes the leading words of a row's key as its table: `price/` of `price/tea`, and `durable/account/` of `durable/account/7`.
@@ -35,7 +37,7 @@ impl Subject {
             key.split(|letter: char| letter.is_ascii_digit() || "\"{[".contains(letter)).next().unwrap_or_default();
         let end = if key.starts_with("durable/") { words.rfind('/') } else { words.find(['/', ':', '.', '-']) };
         let table = end.map_or(words, |end| &words[..=end]);
-        Self { name: key.to_owned(), target: table.to_owned() }
+        Self { name: key.to_owned(), target: table.to_owned(), aliases: Vec::new() }
     }
 }
 
@@ -99,13 +101,6 @@ impl Triggers {
         std::mem::take(&mut self.state().strikes)
     }
 
-    /// Returns whether there are last triggers, and all of them have fired.
-    pub(crate) fn have_finished(&self) -> bool {
-        let state = self.state();
-        let mut last = state.triggers.iter().filter(|(trigger, _)| trigger.last).peekable();
-        last.peek().is_some() && last.all(|(trigger, events)| *events > trigger.skip)
-    }
-
     /// Returns the triggers with the targets that they have picked. They give the same run, and keep their aim in changed code.
     pub(crate) fn resolved(&self) -> Vec<Trigger> {
         self.state().triggers.iter().map(|(trigger, _)| trigger.clone()).collect()
@@ -125,9 +120,10 @@ impl State {
         if self.is_over || self.triggers.is_empty() {
             return None;
         }
-        self.last_used.insert((point, subject.target.clone()), now);
+        let last_used = self.last_used.insert((point, subject.target.clone()), now);
+        let is_rare = last_used.is_none_or(|used| now > used + RECENT);
         for (number, (trigger, events)) in self.triggers.iter_mut().enumerate() {
-            if trigger.on != point || now < trigger.at || *events > trigger.skip {
+            if trigger.on != point || now < trigger.at || *events > trigger.skip || (trigger.rare && !is_rare) {
                 continue;
             }
             if let Some(pick) = trigger.pick.take() {
@@ -135,7 +131,8 @@ impl State {
                 let recent: Vec<_> = self.last_used.keys().filter(|(other, _)| *other == point).collect();
                 trigger.target.get_or_insert_with(|| recent[pick % recent.len()].1.clone());
             }
-            if subject.name.starts_with(trigger.target.as_deref().unwrap_or_default()) {
+            let target = trigger.target.as_deref().unwrap_or_default();
+            if subject.aliases.iter().chain([&subject.name]).any(|name| name.starts_with(target)) {
                 *events += 1;
             }
             if *events > trigger.skip {

@@ -11,7 +11,7 @@ use std::{
 use datad_gossip::{
     key::NodeName,
     limits::Limits,
-    world::{self, Disk, Sessions, Socket, World},
+    world::{self, Disk, Sessions, Socket, Step, World},
 };
 use futures::future::BoxFuture;
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -39,7 +39,7 @@ pub(crate) const ALL_PODS: &str = "pods:7000";
 /// The error of a wall clock, in milliseconds. A handle; clones belong to the same clock.
 pub type Skew = Arc<AtomicI64>;
 
-type ReplyHook = fn(&'static str) -> Option<BoxFuture<'static, ()>>;
+type StepHook = fn(Step<'_>) -> Option<BoxFuture<'static, ()>>;
 
 /// One start of one simulated machine.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub struct SimWorld {
     is_lean: bool,
     /// The machine's first address, for a node that listens on all interfaces.
     interface: IpAddr,
-    before_reply: ReplyHook,
+    before_step: StepHook,
 }
 
 impl SimWorld {
@@ -75,7 +75,7 @@ impl SimWorld {
             is_plaintext: false,
             is_lean: false,
             interface: Ipv4Addr::UNSPECIFIED.into(),
-            before_reply: |_| None,
+            before_step: |_| None,
         }
     }
 
@@ -83,8 +83,8 @@ impl SimWorld {
         Self { interface, ..self }
     }
 
-    pub(crate) fn with_reply_hook(self, before_reply: ReplyHook) -> Self {
-        Self { before_reply, ..self }
+    pub(crate) fn with_step_hook(self, before_step: StepHook) -> Self {
+        Self { before_step, ..self }
     }
 
     pub(crate) fn without_data_folder(self) -> Self {
@@ -159,8 +159,8 @@ impl World for SimWorld {
         self.is_behind
     }
 
-    fn before_reply(&self, actor: &'static str) -> Option<BoxFuture<'static, ()>> {
-        (self.before_reply)(actor)
+    fn before(&self, step: Step<'_>) -> Option<BoxFuture<'static, ()>> {
+        (self.before_step)(step)
     }
 
     fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {

@@ -25,7 +25,10 @@ impl Run {
             self.cluster.trace.note("the final check begins");
             let core = self.script.core();
             let is_healthy = |machine: &&mut Machine| machine.is_node && core.contains(machine.name.as_str());
-            let task = self.cluster.machines.iter_mut().find(is_healthy).and_then(|machine| {
+            // After a last trigger, only a machine that has survived it may have a stale value.
+            let prefers_oldest = self.script.triggers.iter().any(|trigger| trigger.last);
+            let healthy = self.cluster.machines.iter_mut().filter(is_healthy);
+            let task = healthy.min_by_key(|machine| machine.started().filter(|_| prefers_oldest)).and_then(|machine| {
                 let check = check(machine.client()?.clone(), machine.env()?.clone());
                 Some(machine.process()?.spawn(check))
             });
@@ -49,6 +52,9 @@ impl Run {
                  return. Look for a deadlock, an endless retry or a long sleep."
             )));
         }
+        let cancelled =
+            self.cluster.deployment.iter().map(|it| it.surroundings.cancelled_workloads.load(Ordering::Relaxed));
+        self.faults.counts.extend(cancelled.filter(|count| *count > 0).map(|count| ("cancelled workload", count)));
         let was_idle = self.cluster.deployment.as_ref().is_some_and(|deployment| {
             !deployment.application.current.workloads.is_empty()
                 && !deployment.surroundings.has_worked.load(Ordering::Relaxed)

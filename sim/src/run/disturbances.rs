@@ -53,7 +53,7 @@ impl Run {
         let Some(broken) = broken_by(&self.faults.kinds().collect::<Vec<_>>(), running) else { return BTreeMap::new() };
         let is_healthy =
             |machine: &Machine| machine.is_well() && !broken.iter().any(|name| *name == machine.name.as_str());
-        let from = if self.faults.counts.is_empty() {
+        let from = if self.faults.changed.is_zero() && self.faults.is_calm() {
             Duration::ZERO
         } else {
             self.faults.changed.max(self.rolled) + RECOVERY

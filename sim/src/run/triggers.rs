@@ -17,9 +17,10 @@ impl Run {
     pub(super) fn strike(&mut self) {
         let Some(deployment) = &self.cluster.deployment else { return };
         let now = self.cluster.clock.now();
-        let have_finished = deployment.triggers().have_finished();
+        let mut is_last = false;
         for strike in deployment.triggers().take_strikes() {
             let trigger = &strike.trigger;
+            is_last |= trigger.last;
             let number = FIRST_TRIGGER + 2 * strike.number;
             let detail =
                 format!("{} at {} {} of {}", trigger.kind.name(), strike.machine, trigger.on.name(), strike.event);
@@ -41,7 +42,7 @@ impl Run {
             self.due.insert(self.due.partition_point(|(at, _)| *at <= end), (end, Due::End(number + 1)));
         }
         self.report_disturbances();
-        if have_finished && !self.due.iter().any(|(_, due)| matches!(due, Due::Begin(_))) {
+        if is_last && !self.due.iter().any(|(_, due)| matches!(due, Due::Begin(_))) {
             self.due.clear();
             Arc::make_mut(&mut self.script).lasts = now;
         }

@@ -178,7 +178,7 @@ impl Script {
         if let Some(number) = self.sicknesses.iter().position(|sickness| !is_node(&sickness.node)) {
             return refuse(&format!("sickness.{number}.node"), "there is no such node".into());
         }
-        if let Some(number) = self.triggers.iter().position(|it| it.kind.is_of_request() && it.on.is_of_actors()) {
+        if let Some(number) = self.triggers.iter().position(|it| it.kind.is_of_request() && it.on.is_of_node()) {
             return refuse(
                 &format!("trigger.{number}.kind"),
                 "only a read or a write can be delayed or disconnected".into(),

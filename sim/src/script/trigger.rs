@@ -22,17 +22,20 @@ pub struct Trigger {
     /// How long the fault lasts.
     #[serde(with = "humantime_serde", rename = "for")]
     pub lasts: Duration,
-    /// Counts only events whose name starts with this. That is the key of a row, `SERVICE/OPERATION`, or an actor type. A transaction
-    /// is called `transaction` before it runs, and by its first written row afterwards.
+    /// Counts only events whose name starts with this. That is the key of a row, `SERVICE/OPERATION`, an actor type or a cache. A transaction
+    /// is called `transaction` before it runs, and by each written row afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
     /// Without a target, takes one by this index from those in recent use, so that rare events are hit as often as frequent ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pick: Option<usize>,
+    /// Counts only events whose target has had none for 10 s, such as those of a migration or a daily job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rare: bool,
     /// How many matching events pass first.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub skip: usize,
-    /// Once all triggers with this flag have fired, the workloads and the faults end. No later write then repairs the damage.
+    /// Whether the workloads and the faults end once it has fired. No later write then repairs the damage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last: bool,
 }
@@ -52,6 +55,8 @@ pub enum TriggerPoint {
     BeforeReply,
     /// An actor's reply is sent.
     AfterReply,
+    /// The application has called an invalidation, and no node knows yet.
+    BeforeInvalidation,
 }
 
 /// What a trigger does.
@@ -71,9 +76,16 @@ pub enum TriggerKind {
     Disconnect,
 }
 
+impl Trigger {
+    /// Returns a trigger for the next such event.
+    pub(super) fn new(at: Duration, on: TriggerPoint, kind: TriggerKind, lasts: Duration) -> Self {
+        Self { at, on, kind, lasts, target: None, pick: None, rare: false, skip: 0, last: false }
+    }
+}
+
 impl TriggerPoint {
-    pub(crate) fn is_of_actors(self) -> bool {
-        matches!(self, Self::BeforeReply | Self::AfterReply)
+    pub(crate) fn is_of_node(self) -> bool {
+        matches!(self, Self::BeforeReply | Self::AfterReply | Self::BeforeInvalidation)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -83,6 +95,7 @@ impl TriggerPoint {
             Self::AfterRead => "after a read",
             Self::BeforeReply => "before a reply",
             Self::AfterReply => "after a reply",
+            Self::BeforeInvalidation => "before an invalidation",
         }
     }
 }

@@ -32,6 +32,7 @@ use crate::{
         services::{Group, Participant},
     },
     key::Key,
+    world::Step,
 };
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,6 +41,9 @@ impl Local {
     pub(super) async fn invalidate(self: Arc<Self>, ids: Vec<Bytes>) -> Result<(), CacheError> {
         let local = self.clone();
         let work = async move {
+            if let Some(delay) = local.shared().context.world.before(Step::Invalidation(&local.settings.name)) {
+                delay.await;
+            }
             let limit = local.shared().context.config.request_patience;
             let mut awaited = "the members".to_owned();
             timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))?

@@ -29,6 +29,7 @@ use crate::{
     key::Key,
     provider::{BoxError, Handlers},
     runtime::context::ACTOR_CALLS_MAX,
+    world::Step,
 };
 
 /// A reply that takes longer is preceded by [`Outcome::Delivered`].
@@ -125,7 +126,7 @@ impl Host {
     async fn outcome_of(self: Arc<Self>, delivery: Delivery) -> Result<Outcome, BoxError> {
         let outcome = delivery.outcome().await;
         if matches!(outcome, Ok(Outcome::Reply(_)))
-            && let Some(delay) = self.home.shared.context.world.before_reply(self.protocol.name())
+            && let Some(delay) = self.home.shared.context.world.before(Step::Reply(self.protocol.name()))
         {
             delay.await;
         }

@@ -42,11 +42,19 @@ pub(crate) struct AppShape {
     /// Whether every script has a rolling restart.
     pub(crate) has_upgrade: bool,
     has_etcd: bool,
+    is_builtin: bool,
 }
 
 impl Default for AppShape {
     fn default() -> Self {
-        Self { machines: 3, lasts: Duration::from_secs(45), faults: Faults::All, has_upgrade: false, has_etcd: false }
+        Self {
+            machines: 3,
+            lasts: Duration::from_secs(45),
+            faults: Faults::All,
+            has_upgrade: false,
+            has_etcd: false,
+            is_builtin: false,
+        }
     }
 }
 
@@ -78,8 +86,13 @@ pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Scri
         true => Faults::Deployments,
         false => Faults::All,
     };
-    let shape =
-        AppShape { machines: rng.random_range(3..=4), faults, has_etcd: wanted.has_etcd, ..AppShape::default() };
+    let shape = AppShape {
+        machines: rng.random_range(3..=4),
+        faults,
+        has_etcd: wanted.has_etcd,
+        is_builtin: true,
+        ..AppShape::default()
+    };
     let name = format!("{app:?}{}", if wanted.has_etcd { "-etcd" } else { "" }).to_lowercase();
     let mut script = Script { app: Some(app), ..draw_timed(seed, &shape, name) };
     if !wanted.has_one_fault {
@@ -134,7 +147,7 @@ fn draw_timed(seed: u64, shape: &AppShape, name: String) -> Script {
     };
     let mut draft = Draft { rng, script };
     if shape.faults == Faults::OneAtATime {
-        one_fault::add(seed, &mut draft.rng, &mut draft.script);
+        one_fault::add(seed, !shape.is_builtin, &mut draft.rng, &mut draft.script);
         if shape.has_upgrade {
             let kind = FaultKind::Roll { nodes: draft.script.machines(), replicas: None, weight: None };
             draft.script.faults.push(Fault { at: FORMING / 2, lasts: None, kind });

@@ -5,7 +5,10 @@ use std::time::Duration;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 use super::parts::ms;
-use crate::script::{ETCD_MEMBERS, Fault, FaultKind, Left, Name, RECOVERY, Script, Sickness, SicknessKind};
+use crate::script::{
+    ETCD_MEMBERS, Fault, FaultKind, Left, Name, RECOVERY, Script, Sickness, SicknessKind, Trigger, TriggerKind,
+    TriggerPoint,
+};
 
 /// The time for one fault, and for what follows its end.
 const EPISODE: Duration = Duration::from_secs(70);
@@ -16,10 +19,11 @@ enum Injected {
     Lasting(FaultKind),
     Brief(FaultKind),
     Database(SicknessKind),
+    AfterWrite(TriggerKind),
 }
 
-/// Adds the faults, and appends the name of the first one to that of the script.
-pub(super) fn add(seed: u64, rng: &mut StdRng, script: &mut Script) {
+/// Adds the faults, and appends the name of the first one to that of the script. If `is_aimed`, every third one follows a write.
+pub(super) fn add(seed: u64, is_aimed: bool, rng: &mut StdRng, script: &mut Script) {
     script.lasts = script.lasts.max(EPISODE);
     let mut start = Duration::ZERO;
     let mut choice = seed as usize;
@@ -27,6 +31,13 @@ pub(super) fn add(seed: u64, rng: &mut StdRng, script: &mut Script) {
         let mut machines = script.machines();
         machines.shuffle(rng);
         let mut all = kinds(&machines, script.cluster.etcd);
+        if is_aimed {
+            for (place, kind) in
+                [TriggerKind::Crash, TriggerKind::Crash, TriggerKind::Disconnect].repeat(2).into_iter().enumerate()
+            {
+                all.insert(3 * place + 1, ("aimed", Injected::AfterWrite(kind)));
+            }
+        }
         let (name, injected) = all.swap_remove(choice % all.len());
         if start.is_zero() {
             script.name = format!("{}-{name}", script.name);
@@ -36,6 +47,10 @@ pub(super) fn add(seed: u64, rng: &mut StdRng, script: &mut Script) {
         match injected {
             Injected::Lasting(kind) => script.faults.push(Fault { at, lasts, kind }),
             Injected::Brief(kind) => script.faults.push(Fault { at, lasts: Some(ms(rng, 3_000..6_000)), kind }),
+            Injected::AfterWrite(kind) => {
+                let trigger = Trigger::new(at, TriggerPoint::AfterWrite, kind, ms(rng, 500..3_000));
+                script.triggers.push(Trigger { pick: Some(choice / 3 % 1_000), ..trigger });
+            }
             Injected::Database(kind) => script.sicknesses.push(Sickness { at, lasts, node: machines[0].clone(), kind }),
         }
         start += EPISODE + RECOVERY;
