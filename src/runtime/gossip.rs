@@ -47,7 +47,7 @@ pub(crate) struct GossipState {
     /// Members that stay listed although they have been dead for long, with the number of keys that
     /// only dead members have.
     pub(crate) irreplaceable: Published<BTreeMap<NodeName, u64>>,
-    /// The latest addresses of the seeds.
+    /// The addresses of the seeds that are about to be contacted.
     pub(crate) seed_addresses: Published<Vec<SocketAddr>>,
     /// The former members that are still probed.
     pub(crate) unlisted: Published<Vec<Unlisted>>,

@@ -22,6 +22,8 @@ const KNOWN: &[KnownFailure] = &[
     // A node without its database keeps its durable actors.
     KnownFailure { script: "durable-database-refuses", property: 52, seed: 2 },
     KnownFailure { script: "durable-database-hangs", property: 52, seed: 6 },
+    KnownFailure { script: "durable-etcd-database-refuses", property: 52, seed: 2 },
+    KnownFailure { script: "durable-etcd-database-hangs", property: 52, seed: 6 },
 ];
 
 /// Returns the verdict on a run that has ended with `violation`. A known failure is added to `reached` instead.

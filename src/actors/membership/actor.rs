@@ -308,12 +308,12 @@ impl State {
     /// Contacts all seeds if the node is alone, otherwise one, which is enough to join separate
     /// parts.
     fn contact(&mut self, addresses: &[SocketAddr]) {
-        self.local_view.parts.gossip.seed_addresses.publish(Arc::new(addresses.to_vec()));
         let chosen: Vec<SocketAddr> = if is_isolated(&self.local_view.parts.lookup) {
             addresses.to_vec()
         } else {
             addresses.choose(&mut self.rng).copied().into_iter().collect()
         };
+        self.local_view.parts.gossip.seed_addresses.publish(Arc::new(chosen.clone()));
         for address in chosen {
             let _ = self.chitchat.gossip(address);
         }

@@ -73,11 +73,11 @@ impl Socket for QuicSocket {
             error!(bytes = bytes.len(), "dropping an oversized gossip message");
             return Ok(());
         }
-        let is_reply = !matches!(message, ChitchatMessage::Syn { .. });
-        let gossiped = if is_reply { Vec::new() } else { self.identities.names_at(to) };
+        let is_for_anyone = !matches!(message, ChitchatMessage::Syn { .. }) || take_seed(&self.node, to);
+        let gossiped = if is_for_anyone { Vec::new() } else { self.identities.names_at(to) };
         let node = self.node.clone();
         self.node.peers.net.gossip(to, bytes.into(), move |name| {
-            is_reply || gossiped.iter().any(|other| other == name.as_str()) || is_known(&node, to, name)
+            is_for_anyone || gossiped.iter().any(|other| other == name.as_str()) || is_known(&node, to, name)
         });
         Ok(())
     }
@@ -98,11 +98,22 @@ impl Socket for QuicSocket {
     }
 }
 
+/// Returns true once after each lookup that has chosen `address`. Later it may have ceased to be a seed.
+fn take_seed(node: &Parts, address: SocketAddr) -> bool {
+    let chosen = node.gossip.seed_addresses.load();
+    let is_chosen = chosen.contains(&address);
+    if is_chosen {
+        node.gossip
+            .seed_addresses
+            .publish(Arc::new(chosen.iter().copied().filter(|other| *other != address).collect()));
+    }
+    is_chosen
+}
+
 /// Returns whether the node that answers at `address` belongs to this cluster.
 fn is_known(node: &Parts, address: SocketAddr, name: &NodeName) -> bool {
     // Storage machines may swap their addresses in a power failure.
     node.lookup.view.load().member(name).is_some_and(|member| member.address == address || !member.is_disposable())
-        || node.gossip.seed_addresses.load().contains(&address)
         || node.gossip.unlisted.load().iter().any(|member| member.address == address && member.name == *name)
 }
 
