@@ -30,7 +30,8 @@ use super::{
 };
 use crate::{
     core::membership::{
-        AdvertisedState, Clocks, GoneMembers, MemberState, NodeInfo, Observation, RemoveError, Roster, clocks,
+        AdvertisedState, Clocks, GoneMembers, MemberState, NodeInfo, Observation, Obstacle, RemoveError, Roster,
+        SeedStatus, clocks,
     },
     key::NodeName,
     operations::publish::{
@@ -102,6 +103,8 @@ pub(crate) struct State {
     greeted: BTreeSet<(NodeName, u64)>,
     greeting: BTreeSet<(NodeName, u64)>,
     goodbyes: broadcast::Receiver<(NodeName, u64)>,
+    /// Whether all records have been read once.
+    has_listed: bool,
     /// The callers that wait until all are greeted.
     waiting: Vec<oneshot::Sender<()>>,
     clocks: Clocks,
@@ -155,6 +158,7 @@ impl Actor for Membership {
             greeted: BTreeSet::new(),
             greeting: BTreeSet::new(),
             goodbyes: parts.peers.net.goodbyes.subscribe(),
+            has_listed: false,
             waiting: Vec::new(),
             clocks: Clocks::default(),
             clock_announced: parts.context.uptime(),
@@ -303,6 +307,7 @@ impl State {
             // One by one, so that a goodbye is seen although the record is removed right after it.
             self.poll();
         }
+        self.has_listed |= listing;
         self.compare_settings();
         let own = (&self.parts.context.name, self.recorded.load);
         let others = self.others.iter().map(|(name, other)| (name, other.facts.load));
@@ -397,6 +402,7 @@ impl State {
 
     /// Builds a view of the known members, and passes it to the actors that need it.
     fn poll(&mut self) {
+        self.note_unmet_members();
         let Parts { context, lookup, peers, lifecycle, events, registry, catalog, balancer, .. } = &self.parts;
         let address = peers.net.advertise();
         let facts = self.recorded.clone();
@@ -421,6 +427,31 @@ impl State {
         self.assign_mirror();
         let digests = self.roster.catalog_digests().map(|(name, digest)| (name.clone(), digest)).collect();
         catalog.digests_seen(digests);
+    }
+
+    /// Treats the registered members as the seeds of a node without data, until it has joined. One that reaches none of them would
+    /// otherwise be ready at once, with its own actors and caches.
+    fn note_unmet_members(&self) {
+        let lifecycle = &self.parts.lifecycle;
+        if !self.parts.context.services.announced.has_no_data {
+            return;
+        }
+        let unmet = |other: &Observation| {
+            let failure = self.parts.peers.net.failures.last(other.address);
+            let failure =
+                failure.unwrap_or_else(|| (Obstacle::Timeout, "registered in etcd, but has not answered".to_owned()));
+            SeedStatus::tried(&other.address.to_string(), &[Err(failure)])
+        };
+        let seeds = if *lifecycle.joined().borrow() {
+            Vec::new()
+        } else if self.has_listed {
+            self.others.values().map(unmet).collect()
+        } else {
+            vec![SeedStatus::tried("etcd", &[Err((Obstacle::Other, "the members are not listed yet".to_owned()))])]
+        };
+        if **lifecycle.seeds.load() != seeds {
+            lifecycle.seeds.publish(seeds.into());
+        }
     }
 
     /// The first serving member mirrors the pins, once all live members have the same.

@@ -49,7 +49,7 @@ pub(crate) struct Handover {
 pub(crate) struct Lifecycle {
     context: Arc<Context>,
     peers: Arc<Peers>,
-    /// The configured seeds, and whether they answered the last time. Empty where etcd coordinates.
+    /// The configured seeds, and whether they answered the last time. With etcd, the members that it has yet to meet.
     pub(crate) seeds: Published<Vec<SeedStatus>>,
     /// Whether this node has joined its cluster since the process began; never reset.
     joined: watch::Sender<bool>,

@@ -61,6 +61,7 @@ impl Expected {
             Drill::SingleReplica | Drill::Rollouts | Drill::BadRelease => (always, always, always),
             Drill::Stranger | Drill::WitnessesLeave => (after(20), after(5), always),
             Drill::CutLink => (after(8), after(8), always),
+            Drill::StopInPartition => (after(15), after(15), after(15)),
             Drill::LostReplies => (never, never, never),
             Drill::CutFromEtcd => (never, never, always),
             // Kubernetes kills a pod after 30 s.
@@ -211,7 +212,10 @@ async fn check(client: &Client, env: &Env, drill: Drill) {
     let losses: u64 = env.record(|all: &mut Clients| all.0.iter().map(Client::actor_state_losses).sum());
     demand(env, !acknowledged.is_empty(), "no call has succeeded");
     demand(env, is_whole || losses > 0, "carts have lost items, but no loss was counted");
-    if matches!(drill, Drill::SingleReplica | Drill::Rollouts | Drill::BadRelease | Drill::CutLink) {
+    if matches!(
+        drill,
+        Drill::SingleReplica | Drill::Rollouts | Drill::BadRelease | Drill::CutLink | Drill::StopInPartition
+    ) {
         demand(env, losses == 0, &format!("{losses} losses were counted"));
     }
     if drill == Drill::Rollouts {

@@ -154,3 +154,22 @@ fn a_replaced_pod_has_a_new_name_and_address() {
         })
         .sweep(1..2);
 }
+
+#[test]
+fn with_etcd_a_pod_that_reaches_no_member_is_not_ready() {
+    let mut pods = script(
+        "fault = [{ at = '1s', for = '8s', kind = 'cut', from = ['n1'], to = ['n2'] }, { at = '3s', kind = 'join', nodes = ['n2'] }]",
+    );
+    pods.cluster.pods = true;
+    pods.cluster.etcd = true;
+    pods.cluster.later = 1;
+    App::new(|node, _| node)
+        .script(pods)
+        .workload(async |_, env| {
+            assert_eq!(env.elapsed() > Duration::from_secs(9), env.machine() == 1);
+            env.reach(&env.machine().to_string());
+        })
+        .must_reach("0")
+        .must_reach("1")
+        .sweep(1..2);
+}

@@ -200,7 +200,7 @@ mod tests {
                 b"\xa4bidAkenonce\x01eroundeBlockegroup\x02",
             ),
             (
-                encode(&Compare { from, missed: 3, group: 4 }),
+                encode(&Compare { from, missed: 3, promise: None, group: 4 }),
                 b"\xa3dfrom\xa3dnodeankincarnation\x01gversion\x02fmissed\x03egroup\x04",
             ),
         ];

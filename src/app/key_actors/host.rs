@@ -16,6 +16,7 @@ use tracing::warn;
 use super::{behavior::Behavior, instance::Instance, protocol::Protocol, surrendered::Surrendered};
 use crate::{
     app::services::{CurrentGroup, Home},
+    core::membership::MemberState,
     core::services::{
         Group, Silences,
         handoff::{Handoff, Place, Slot, Vote},
@@ -174,10 +175,24 @@ impl Host {
     }
 
     pub(super) fn place(&self, key: &Key) -> Place {
-        match self.surrendered.to(&self.home.shared, key) {
-            Some(node) => Place::At(node, self.protocol.version()),
-            None => self.group().place(key, self.home.shared.context.services.departing.is_cancelled()),
+        if let Some(node) = self.surrendered.to(&self.home.shared, key) {
+            return Place::At(node, self.protocol.version());
         }
+        let group = self.group();
+        match group.place(key, self.home.shared.context.services.departing.is_cancelled()) {
+            Place::Nowhere if self.awaits_successor(&group) => Place::Undecided,
+            place => place,
+        }
+    }
+
+    /// Returns whether another host may only be paused or cut off. It gets the grace period before the last host drops its state.
+    fn awaits_successor(&self, group: &Group) -> bool {
+        let service = self.protocol.service_id().name;
+        let unchanged_for = self.home.shared.context.uptime().saturating_sub(group.view.since());
+        let mut dead = group.view.members().filter(|member| member.state == MemberState::Dead);
+        self.has_state
+            && unchanged_for < self.home.grace_period
+            && dead.any(|member| member.services().any(|(name, _)| name == service))
     }
 
     /// Changes the entry of `key`. A new entry gets a driver.

@@ -24,6 +24,8 @@ pub(crate) enum Drill {
     CutLink,
     /// Beside the cut link, replies are lost on each hop through the relay.
     LostReplies,
+    /// A pod stops while it is cut off for a few seconds.
+    StopInPartition,
     CutFromEtcd,
     StopWithoutEtcd,
     /// A partition outlasts the listing of dead members, and no seed resolves afterwards.
@@ -32,7 +34,7 @@ pub(crate) enum Drill {
 
 impl Drill {
     pub(crate) fn of_seed(seed: u64) -> Self {
-        const USUAL: [Drill; 9] = [
+        const USUAL: [Drill; 10] = [
             Drill::SingleReplica,
             Drill::Rollouts,
             Drill::Stranger,
@@ -42,9 +44,10 @@ impl Drill {
             Drill::LostReplies,
             Drill::CutFromEtcd,
             Drill::StopWithoutEtcd,
+            Drill::StopInPartition,
         ];
         // It takes as long as all others together.
-        if seed % 50 == 10 { Self::LongPartition } else { USUAL[seed as usize % USUAL.len()] }
+        if seed % 50 == 11 { Self::LongPartition } else { USUAL[seed as usize % USUAL.len()] }
     }
 }
 
@@ -121,6 +124,11 @@ fn add_faults(drill: Drill, rng: &mut StdRng, faults: &mut Vec<Fault>) -> Durati
             add(ms(rng, 5_000..7_000), Some(s(5)), cut("n3", names(&["n2"]), true));
             add(ms(rng, 18_000..20_000), Some(s(5)), cut("n2", names(&["n1"]), true));
             s(30)
+        }
+        Drill::StopInPartition => {
+            add(s(0), Some(ms(rng, 4_000..9_000)), cut("n3", names(&["n1", "n2"]), false));
+            add(ms(rng, 0..4_000), None, FaultKind::Leave { nodes: names(&["n3"]) });
+            s(25)
         }
         Drill::CutFromEtcd => {
             add(s(0), Some(ms(rng, 45_000..55_000)), cut("n3", names(&ETCD_MEMBERS), false));
