@@ -26,7 +26,8 @@ use tokio::time::sleep;
 use self::example::shop::Bug;
 
 fn panic_of(run: impl FnOnce()) -> String {
-    *catch_unwind(AssertUnwindSafe(run)).expect_err("a panic").downcast().unwrap()
+    let panic = catch_unwind(AssertUnwindSafe(run)).expect_err("a panic");
+    panic.downcast::<String>().map_or_else(|other| other.downcast_ref::<&str>().unwrap().to_string(), |text| *text)
 }
 
 fn script(faults: &str) -> Script {

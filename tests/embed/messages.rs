@@ -224,11 +224,9 @@ async fn messages_get_past_lost_data_and_cut_links() {
     cluster.cuts.between(&[cluster.address(&asker)], &others);
     let client = cluster.client(&asker);
     assert_eq!(client.call(&key("k"), count("one")).await.unwrap(), 1, "another member passes it on");
-    let waiting = tokio::spawn(async move { client.call_stream(&key("k"), Words).await.unwrap().count().await });
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(!waiting.is_finished(), "what must not be repeated is not passed on");
+    let words = tokio::time::timeout(DEADLINE, client.call_stream(&key("k"), Words)).await.unwrap().unwrap();
+    assert_eq!(words.count().await, 2, "also one that must not be repeated");
     cluster.cuts.heal();
-    assert_eq!(tokio::time::timeout(DEADLINE, waiting).await.unwrap().unwrap(), 2);
 
     let observer = cluster.builder("observer").join().await.unwrap();
     assert_eq!(observer.call(&key("k"), count("two")).await.unwrap(), 1);

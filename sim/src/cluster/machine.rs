@@ -304,3 +304,8 @@ impl Machine {
         self.process.as_ref().map_or(0, |running| running.process.tasks())
     }
 }
+
+/// Returns the machine of a node: `n1` for `n1-2`.
+pub(super) fn machine_of(node: &str) -> &str {
+    node.split_once('-').map_or(node, |(machine, _)| machine)
+}

@@ -184,7 +184,7 @@ impl Cluster {
     /// There is no such machine; scripts are checked.
     #[must_use]
     pub fn number(&self, name: &str) -> usize {
-        let name = pods::machine_of(name);
+        let name = machine::machine_of(name);
         let find = |machine: &Machine| machine.name.as_str() == name;
         self.machines.iter().position(find).expect("a checked script names machines that exist")
     }
@@ -380,6 +380,10 @@ impl Cluster {
         for env in self.machines.iter().filter_map(Machine::env) {
             env.stop_workloads();
         }
+    }
+
+    pub(crate) fn has_fired_trigger(&self) -> bool {
+        self.deployment.as_ref().is_some_and(|deployment| deployment.triggers().has_strikes())
     }
 
     /// Drops the cluster within a runtime, which the destructors of an application's values may need.

@@ -3,13 +3,8 @@
 
 use datad_gossip::{config::NodeConfig, key::NodeName};
 
-use super::{Cluster, Machine, PORT};
+use super::{Cluster, Machine, PORT, machine::machine_of};
 use crate::machine::world::ALL_PODS;
-
-/// Returns the machine of a node: `n1` for `n1-2`.
-pub(super) fn machine_of(node: &str) -> &str {
-    node.split_once('-').map_or(node, |(machine, _)| machine)
-}
 
 impl Cluster {
     pub(super) fn has_pods(&self) -> bool {

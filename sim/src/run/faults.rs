@@ -23,6 +23,8 @@ const RUBBISH_BYTES_MAX: usize = 1_400;
 const FIRST_SICKNESS: usize = 1_000_000;
 /// The faults of triggers are numbered from here.
 pub(super) const FIRST_TRIGGER: usize = 2_000_000;
+/// The kind under which fired triggers are counted and traced, beside their faults.
+pub(crate) const TRIGGER: &str = "trigger";
 
 /// The present faults.
 #[derive(Default)]

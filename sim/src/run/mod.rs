@@ -68,8 +68,8 @@ use datad_gossip::key::Key;
 use rand::{Rng, rngs::StdRng};
 use tracing::subscriber::{NoSubscriber, with_default};
 
+pub(crate) use self::faults::TRIGGER;
 pub use self::options::{Anew, Options, Outcome, Watch};
-pub(crate) use self::triggers::TRIGGER;
 use self::{
     branching::Branching,
     claims::Claims,
@@ -444,7 +444,7 @@ impl Run {
     fn turmoil(&mut self) -> Result<(), Violation> {
         loop {
             self.advance(self.due.front().map_or(self.script.lasts, |(at, _)| *at))?;
-            if triggers::have_fired(&self.cluster) {
+            if self.cluster.has_fired_trigger() {
                 self.strike();
                 continue;
             }
@@ -481,12 +481,12 @@ impl Run {
             let until = at.min(self.next_check);
             let mut branching = self.branching.as_mut().filter(|_| until <= self.script.lasts);
             self.cluster.run_unless(until, step, |cluster| {
-                triggers::have_fired(cluster)
+                cluster.has_fired_trigger()
                     || branching
                         .as_mut()
                         .is_some_and(|branching| branching.strikes(&mut self.script, cluster, &self.faults))
             })?;
-            if triggers::have_fired(&self.cluster) {
+            if self.cluster.has_fired_trigger() {
                 break;
             }
             let now = self.cluster.clock.now();

@@ -2,15 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Due, Run, faults::FIRST_TRIGGER};
-use crate::{cluster::Cluster, model::What, script::Fault};
-
-/// The kind under which fired triggers are counted and traced, beside their faults.
-pub(crate) const TRIGGER: &str = "trigger";
-
-pub(super) fn have_fired(cluster: &Cluster) -> bool {
-    cluster.deployment.as_ref().is_some_and(|deployment| deployment.triggers().has_strikes())
-}
+use super::{
+    Due, Run,
+    faults::{FIRST_TRIGGER, TRIGGER},
+};
+use crate::{model::What, script::Fault};
 
 impl Run {
     /// Begins the faults, and schedules their ends.

@@ -3,10 +3,16 @@
 //! Only the nodes that saw one alive list it after its death, and they neither save nor report it. Its silence may be a partition, so
 //! its address stays in a bounded list after it is unlisted.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use crate::{
-    core::membership::{roster::Roster, view::MemberState},
+    core::membership::{
+        roster::{
+            Roster,
+            entry::{UNLISTED_MAX, Unlisted},
+        },
+        view::MemberState,
+    },
     key::NodeName,
 };
 
@@ -14,17 +20,7 @@ use crate::{
 const DEAD_LISTED: Duration = Duration::from_secs(600);
 /// The same after a goodbye. It outlasts the gossip about that member, and the calls that wait for its restart.
 const LEFT_LISTED: Duration = Duration::from_secs(90);
-/// The most unlisted members that are probed. One from the other side is enough to heal a partition.
-pub(crate) const UNLISTED_MAX: usize = 64;
 const PROBED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// A disposable member that fell silent long ago.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Unlisted {
-    pub(crate) name: NodeName,
-    pub(crate) address: SocketAddr,
-    since: Duration,
-}
 
 impl Roster {
     /// Returns the unlisted members, the oldest first.

@@ -1,14 +1,25 @@
 //! One member, as the roster knows it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use crate::{
     core::membership::{
         node_info::LedgerDigest,
         view::{Member, MemberState},
     },
-    key::Key,
+    key::{Key, NodeName},
 };
+
+/// The most unlisted members that are probed. One from the other side is enough to heal a partition.
+pub(crate) const UNLISTED_MAX: usize = 64;
+
+/// A disposable member that fell silent long ago.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Unlisted {
+    pub(crate) name: NodeName,
+    pub(crate) address: SocketAddr,
+    pub(super) since: Duration,
+}
 
 /// What is known about one member.
 #[derive(Debug, Clone)]

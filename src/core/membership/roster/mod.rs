@@ -33,7 +33,7 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::disposable::{UNLISTED_MAX, Unlisted};
+pub(crate) use self::entry::{UNLISTED_MAX, Unlisted};
 use crate::{
     config::NodeConfig,
     core::{
