@@ -1,6 +1,6 @@
 //! An application with one type of each kind that a feature names, or with nine if `many` is on. With all three kinds, it prints the
 //! time of a local cache hit and of a call.
-#![allow(unused)]
+#![allow(unused, reason = "each set of features uses only some of the types")]
 
 use std::{
     pin::Pin,

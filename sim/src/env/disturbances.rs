@@ -10,7 +10,7 @@ use crate::script::{ETCD_MEMBERS, FaultKind};
 pub enum FaultClass {
     /// A machine has crashed, and is not back yet.
     Crash,
-    /// A process stands still or is slow.
+    /// A process is suspended or slow.
     Pause,
     /// A link between machines is cut, slow or lossy.
     Network,

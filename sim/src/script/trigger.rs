@@ -66,7 +66,7 @@ pub enum TriggerPoint {
 pub enum TriggerKind {
     /// The machine loses its power.
     Crash,
-    /// Its process stands still.
+    /// Its process is suspended.
     Pause,
     /// It reaches no other machine. It still reaches the database.
     Cut,
