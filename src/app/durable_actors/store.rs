@@ -71,6 +71,15 @@ pub trait Store: Send + Sync + 'static {
     async fn version(&self, id: &StateId) -> Result<u64, BoxError> {
         Ok(self.load(id).await?.version)
     }
+
+    /// Returns a text that is equal for two stores exactly if they hold the same states, or `None` if that is unknown. A node whose
+    /// store differs from that of the running hosts does not host. Nodes ask again now and then, and exchange only a hash.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    async fn identity(&self) -> Result<Option<String>, BoxError> {
+        Ok(None)
+    }
 }
 
 #[async_trait]
@@ -89,5 +98,9 @@ impl<S: Store + ?Sized> Store for Arc<S> {
 
     async fn version(&self, id: &StateId) -> Result<u64, BoxError> {
         (**self).version(id).await
+    }
+
+    async fn identity(&self) -> Result<Option<String>, BoxError> {
+        (**self).identity().await
     }
 }
