@@ -3,21 +3,18 @@
 //! The encoded bytes cannot tell that: they lack what `skip_serializing_if` omits, and a map looks like a struct. A serializer sees
 //! both differences. Durable actors store the result, so the hashes must not change.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Error,
-    hash::Hasher,
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::{collections::BTreeMap, hash::Hasher};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer, ser};
+use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
+
+use super::walk::{self, Observer, Part, Scalar, Shape, Slot, Walkable};
 
 /// Below this depth, only a field's own name counts. A tree would otherwise have as many paths as nodes.
 const DEPTH_MAX: u8 = 6;
 /// Further paths share this many counters. Only a flattened map has so many.
-const PATHS_MAX: usize = 2_048;
+pub(super) const PATHS_MAX: usize = 2_048;
 
 /// The hash of each field's path and how often it occurs, as sorted pairs of big-endian `u32`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,10 +22,10 @@ pub(crate) struct Fields(Bytes);
 
 impl Fields {
     pub(crate) fn of(value: &impl Serialize) -> Self {
-        Self::from_counts(Findings::of(value).counts)
+        Self::from_counts(Census::of(value).counts)
     }
 
-    fn from_counts(mut counts: BTreeMap<u32, u32>) -> Self {
+    pub(super) fn from_counts(mut counts: BTreeMap<u32, u32>) -> Self {
         if counts.len() > PATHS_MAX {
             for (path, count) in std::mem::take(&mut counts) {
                 *counts.entry(path % PATHS_MAX as u32).or_default() += count;
@@ -52,208 +49,160 @@ impl Fields {
     }
 }
 
-/// Returns whether `value` has a NaN or an infinity.
-pub(super) fn has_non_finite(value: &impl Serialize) -> bool {
-    Findings::of(value).has_non_finite
+/// A field or variant, and the way to it.
+#[derive(Default, Clone, Copy)]
+struct Path {
+    hash: u64,
+    depth: u8,
+}
+
+/// A value that is null and is encoded as the value of a map entry.
+#[derive(Clone, Copy)]
+pub(super) enum NullEntry {
+    /// A field, with the hash of its path.
+    Field(u32),
+    /// The content of a variant, or a value of a real map.
+    Other,
+}
+
+/// A field that is null or skipped at least once.
+#[derive(Default)]
+pub(super) struct Unset {
+    pub(super) name: Vec<u8>,
+    pub(super) nulls: u32,
+    pub(super) skips: u32,
+}
+
+/// The fields of one value.
+#[derive(Default)]
+pub(super) struct Census {
+    /// The occurrences of each path.
+    pub(super) counts: BTreeMap<u32, u32>,
+    pub(super) unset: BTreeMap<u32, Unset>,
+    /// These are in the order of the encoding.
+    pub(super) null_entries: Vec<NullEntry>,
+    frames: Vec<Frame>,
+    /// What the current value is, if it turns out to be null.
+    entry: Option<NullEntry>,
+    /// The name of the latest field.
+    name: Vec<u8>,
 }
 
 #[derive(Default)]
-struct Findings {
-    counts: BTreeMap<u32, u32>,
-    has_non_finite: bool,
+struct Frame {
+    path: Path,
+    is_flattened: bool,
+    /// The latest key, if this is a struct with flattened fields.
+    key: Option<FlattenedKey>,
 }
 
-impl Findings {
-    fn of(value: &impl Serialize) -> Self {
-        let mut findings = Self::default();
-        // Encoding the value reports the same error.
-        let _ = catch_unwind(AssertUnwindSafe(|| value.serialize(Walk::new(&mut findings, 0, 0))));
-        findings
-    }
+struct FlattenedKey {
+    json: String,
+    /// Whether it is the name of a field, and no key of a flattened map.
+    is_field: bool,
 }
 
-/// The serializer at one place in a value.
-struct Walk<'a> {
-    findings: &'a mut Findings,
-    path: u64,
-    depth: u8,
-    /// The position within a tuple struct.
-    index: u32,
-    /// The latest key, if this map is a struct with flattened fields.
-    flattened: Option<Vec<u8>>,
-}
-
-impl<'a> Walk<'a> {
-    fn new(findings: &'a mut Findings, path: u64, depth: u8) -> Self {
-        Self { findings, path, depth, index: 0, flattened: None }
+impl Census {
+    pub(super) fn of(value: &dyn Walkable) -> Self {
+        let mut census = Self { frames: Vec::with_capacity(8), ..Self::default() };
+        walk::observe(value, &mut census);
+        census
     }
 
-    fn here(&mut self) -> Walk<'_> {
-        Walk::new(self.findings, self.path, self.depth)
+    /// Counts a field or variant. Returns its hash, and the path of what it contains.
+    fn count(&mut self, parent: Path, name: &[u8]) -> (u32, Path) {
+        let mut hasher = SipHasher13::new_with_keys(parent.hash, 0);
+        hasher.write(name);
+        let hash = hasher.finish();
+        *self.counts.entry(hash as u32).or_default() += 1;
+        let inner = if parent.depth < DEPTH_MAX { Path { hash, depth: parent.depth + 1 } } else { parent };
+        (hash as u32, inner)
     }
 
-    /// Counts a field or variant, and moves into it.
-    fn enter(self, name: impl AsRef<[u8]>) -> Self {
-        let mut hasher = SipHasher13::new_with_keys(self.path, 0);
-        hasher.write(name.as_ref());
-        let path = hasher.finish();
-        *self.findings.counts.entry(path as u32).or_default() += 1;
-        if self.depth < DEPTH_MAX { Self::new(self.findings, path, self.depth + 1) } else { self }
-    }
-}
-
-macro_rules! scalars {
-    ($($method:ident: $type:ty),*) => {
-        $(fn $method(self, _: $type) -> Result<(), Error> {
-            Ok(())
-        })*
-    };
-}
-
-impl Serializer for Walk<'_> {
-    type Ok = ();
-    type Error = Error;
-    type SerializeSeq = Self;
-    type SerializeTuple = Self;
-    type SerializeTupleStruct = Self;
-    type SerializeTupleVariant = Self;
-    type SerializeMap = Self;
-    type SerializeStruct = Self;
-    type SerializeStructVariant = Self;
-
-    scalars!(serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_i128: i128);
-    scalars!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, serialize_u128: u128);
-    scalars!(serialize_bool: bool, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8]);
-    scalars!(serialize_unit_struct: &'static str);
-
-    fn serialize_f32(self, value: f32) -> Result<(), Error> {
-        self.serialize_f64(value.into())
+    fn enter_field(&mut self, parent: Path, name: &str) -> Path {
+        let (hash, path) = self.count(parent, name.as_bytes());
+        self.entry = Some(NullEntry::Field(hash));
+        self.name.clear();
+        self.name.extend_from_slice(name.as_bytes());
+        path
     }
 
-    fn serialize_f64(self, value: f64) -> Result<(), Error> {
-        self.findings.has_non_finite |= !value.is_finite();
-        Ok(())
+    fn enter_map_value(&mut self, parent: Path) -> Path {
+        self.entry = Some(NullEntry::Other);
+        let Some(key) = self.frames.last_mut().and_then(|frame| frame.key.take()) else { return parent };
+        let name = key.json.trim_matches('"');
+        if key.is_field { self.enter_field(parent, name) } else { self.count(parent, name.as_bytes()).1 }
     }
 
-    fn serialize_none(self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn serialize_unit(self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
-        value.serialize(self)
-    }
-
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result<(), Error> {
-        value.serialize(self)
-    }
-
-    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result<(), Error> {
-        self.enter(variant).serialize_unit()
-    }
-
-    fn serialize_newtype_variant<T: Serialize + ?Sized>(
-        self,
-        _: &str,
-        _: u32,
-        variant: &str,
-        value: &T,
-    ) -> Result<(), Error> {
-        value.serialize(self.enter(variant))
-    }
-
-    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_tuple(self, _: usize) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_tuple_variant(self, _: &str, _: u32, variant: &str, _: usize) -> Result<Self, Error> {
-        Ok(self.enter(variant))
-    }
-
-    fn serialize_map(self, length: Option<usize>) -> Result<Self, Error> {
-        // Real maps know their length.
-        Ok(Self { flattened: length.is_none().then(Vec::new), ..self })
-    }
-
-    fn serialize_struct(self, _: &str, _: usize) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_struct_variant(self, _: &str, _: u32, variant: &str, _: usize) -> Result<Self, Error> {
-        Ok(self.enter(variant))
+    fn path(&self) -> Path {
+        self.frames.last().map(|frame| frame.path).unwrap_or_default()
     }
 }
 
-/// Implements several of serde's traits for compound values with the same methods.
-macro_rules! compound {
-    ($first:ident, $second:ident { $($methods:item)* }) => {
-        compound!($first { $($methods)* });
-        compound!($second { $($methods)* });
-    };
-    ($name:ident { $($methods:item)* }) => {
-        impl ser::$name for Walk<'_> {
-            type Ok = ();
-            type Error = Error;
-
-            $($methods)*
-
-            fn end(self) -> Result<(), Error> {
-                Ok(())
+impl Observer for Census {
+    fn enter(&mut self, part: Part<'_>, slot: Slot) {
+        let mut path = self.path();
+        match part {
+            // These leave no trace in the encoding.
+            Part::Root | Part::Some | Part::Newtype(_) => {}
+            Part::Content => self.entry = Some(NullEntry::Other),
+            Part::Element => self.entry = None,
+            Part::Position(index) => {
+                self.entry = None;
+                path = self.count(path, &index.to_be_bytes()).1;
             }
+            Part::Field(name) => path = self.enter_field(path, name),
+            Part::Key(to_json) => {
+                self.entry = None;
+                if let Some(frame) = self.frames.last_mut().filter(|frame| frame.is_flattened) {
+                    frame.key = Some(FlattenedKey { json: to_json(), is_field: slot.is_literal() });
+                }
+            }
+            Part::Value => path = self.enter_map_value(path),
         }
-    };
+        self.frames.push(Frame { path, ..Frame::default() });
+    }
+
+    fn leave(&mut self) {
+        self.frames.pop();
+    }
+
+    fn variant(&mut self, name: &'static str) {
+        let (_, path) = self.count(self.path(), name.as_bytes());
+        if let Some(frame) = self.frames.last_mut() {
+            frame.path = path;
+        }
+    }
+
+    fn open(&mut self, shape: Shape) {
+        if let Some(frame) = self.frames.last_mut() {
+            frame.is_flattened = matches!(shape, Shape::Flattened);
+        }
+    }
+
+    fn scalar(&mut self, scalar: Scalar<'_>) {
+        let (Scalar::None | Scalar::Unit(_), Some(entry)) = (scalar, self.entry) else { return };
+        self.null_entries.push(entry);
+        if let NullEntry::Field(hash) = entry {
+            let unset = self.unset.entry(hash).or_default();
+            unset.name.clone_from(&self.name);
+            unset.nulls += 1;
+        }
+    }
+
+    fn is_human_readable(&self) -> bool {
+        true
+    }
+
+    fn skipped(&mut self, name: &'static str) {
+        let (hash, _) = self.count(self.path(), name.as_bytes());
+        self.unset.entry(hash).or_default().skips += 1;
+    }
+
+    fn summarize_numbers(&mut self, _: usize, _: usize) -> bool {
+        true
+    }
 }
-
-compound!(SerializeSeq, SerializeTuple {
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        value.serialize(self.here())
-    }
-});
-
-compound!(SerializeTupleStruct, SerializeTupleVariant {
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        let name = self.index.to_be_bytes();
-        self.index += 1;
-        value.serialize(self.here().enter(name))
-    }
-});
-
-compound!(SerializeStruct, SerializeStructVariant {
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
-        value.serialize(self.here().enter(name))
-    }
-
-    fn skip_field(&mut self, name: &str) -> Result<(), Error> {
-        self.here().enter(name).serialize_unit()
-    }
-});
-
-compound!(SerializeMap {
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        if let Some(name) = &mut self.flattened {
-            *name = serde_json::to_string(key).unwrap_or_default().trim_matches('"').into();
-        }
-        key.serialize(self.here())
-    }
-
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        match self.flattened.as_mut().map(std::mem::take) {
-            Some(name) => value.serialize(self.here().enter(name)),
-            None => value.serialize(self.here()),
-        }
-    }
-});
 
 #[cfg(test)]
 mod tests {

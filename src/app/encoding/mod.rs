@@ -4,12 +4,24 @@
 //! | --- | --- |
 //! | `value` | cached values, and the state of actors |
 //! | `message` | requests and replies |
+//! | `format` | CBOR and JSON |
+//! | `round_trip` | whether a format keeps a value |
+//! | `digest` | whether two values are the same |
 //! | `fields` | which fields a value's type knows |
+//! | `needed` | which of them a reader must know |
+//! | `paths` | which field of a message a reader has dropped |
 //! | `size` | the memory of a decoded value |
+//! | `maps` | the maps within encoded bytes |
 //! | `walk` | the serializer that reports the parts of a value |
 
+pub(crate) mod digest;
 pub(crate) mod fields;
+mod format;
+mod maps;
 pub(crate) mod message;
+pub(crate) mod needed;
+mod paths;
+pub(crate) mod round_trip;
 pub(crate) mod size;
 pub(crate) mod value;
 mod walk;

@@ -471,7 +471,7 @@ mod tests {
             check(vec![Bytes::from("a"); length]);
             check(vec![user(1); length]);
             check(vec![Box::new(user(1)); length]);
-            check(vec![Arc::new(7_u64); length]);
+            check(Vec::from_iter((0..length).map(Arc::new)));
             check(vec![None::<String>; length]);
             check(vec![(1_u8, Some(2_u64)); length]);
             check(vec![vec![1_u32, 2]; length]);

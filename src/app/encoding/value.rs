@@ -4,74 +4,21 @@
 //! human-readable format, such as an IP address in an untagged enum. Those fall back to JSON. The first byte names the
 //! format.
 
-use std::{
-    collections::BTreeMap,
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ciborium::Value;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::fields::has_non_finite;
+pub(crate) use super::format::{BYTES_MAX, Format, decode};
+use super::{digest::Digest, maps, round_trip::Original};
 
-/// The size limit of an encoded value. Nodes buffer it whole.
-pub(crate) const BYTES_MAX: usize = 16 << 20;
-
-/// The format of an encoded value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
-    Cbor = 0,
-    Json = 1,
-}
-
-impl Format {
-    pub(crate) fn of(encoded: &[u8]) -> Option<Self> {
-        [Self::Cbor, Self::Json].into_iter().find(|format| encoded.first() == Some(&(*format as u8)))
-    }
-
-    /// Encodes `value` without checking that it can be decoded.
-    pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes, String> {
-        let mut bytes = vec![self as u8];
-        without_panic(|| match self {
-            Self::Cbor => ciborium::into_writer(value, &mut bytes).map_err(|error| error.to_string()),
-            Self::Json => serde_json::to_writer(&mut bytes, value).map_err(|error| error.to_string()),
-        })?;
-        within_limit(bytes)
-    }
-}
-
-fn within_limit(bytes: Vec<u8>) -> Result<Bytes, String> {
-    if bytes.len() > BYTES_MAX {
-        return Err(format!("it has {} bytes, but the limit is {BYTES_MAX}", bytes.len()));
-    }
-    Ok(bytes.into())
-}
-
-/// Encodes `value` in the first format from which it can be decoded again.
+/// Encodes `value` in the first format that keeps its data.
+///
+/// If none does, this takes the first that can be decoded, and warns once for the type.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
-    encode_as::<T>(value)
-}
-
-/// Like [`encode`], for a value that is decoded as `T`, such as one that borrows its parts.
-pub(super) fn encode_as<T: DeserializeOwned>(value: &impl Serialize) -> Result<Bytes, String> {
-    in_first_format(&|format| format.encode(value), |bytes| decode::<T>(bytes).map(drop))
-}
-
-fn in_first_format(
-    encode: &dyn Fn(Format) -> Result<Bytes, String>,
-    check: fn(&[u8]) -> Result<(), String>,
-) -> Result<Bytes, String> {
-    let checked = |format| encode(format).and_then(|bytes| check(&bytes).map(|()| bytes));
-    checked(Format::Cbor).or_else(|error| checked(Format::Json).map_err(|_| error))
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
-    without_panic(|| match Format::of(encoded) {
-        Some(Format::Cbor) => ciborium::from_reader(&encoded[1..]).map_err(|error| error.to_string()),
-        Some(Format::Json) => serde_json::from_slice(&encoded[1..]).map_err(|error| error.to_string()),
-        None => Err("its format is unknown".to_owned()),
-    })
+    let (encoded, _) = Original::new::<T>(value).encode(None)?;
+    Ok(encoded)
 }
 
 /// Like [`decode`], but also allows the changes of a type that only JSON tolerates, such as an integer that has become a float.
@@ -80,8 +27,24 @@ pub(crate) fn decode_changed<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, S
 }
 
 fn to_json(encoded: &[u8]) -> Option<Bytes> {
-    let value = decode::<Value>(encoded).ok().filter(|value| !has_non_finite(value))?;
+    let value = decode::<Value>(encoded).ok().filter(|value| !Digest::of(value).has_non_finite)?;
     Format::Json.encode(&value).ok()
+}
+
+/// Returns whether two encodings certainly differ at most in the order of map entries. The order of a set counts.
+pub(crate) fn is_same(first: &[u8], second: &[u8]) -> bool {
+    if first == second {
+        return true;
+    }
+    // Another order has the same bytes. This rejects most changes without parsing.
+    if first.len() != second.len() || sum_of_bytes(first) != sum_of_bytes(second) {
+        return false;
+    }
+    maps::sorted(first).is_some_and(|sorted| Some(sorted) == maps::sorted(second))
+}
+
+fn sum_of_bytes(bytes: &[u8]) -> u8 {
+    bytes.iter().fold(0, |sum, byte| sum.wrapping_add(*byte))
 }
 
 /// Returns whether the encoded value `whole` has all data of `part`. The order within maps and lists does not count.
@@ -113,18 +76,47 @@ fn count_leaves(value: &Value, path: &str, weight: i64, counts: &mut BTreeMap<St
     }
 }
 
-/// Turns a panic in the application's serde code into an error.
-fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err("its serde implementation panicked".to_owned()))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, net::IpAddr};
+    use std::{
+        collections::{HashMap, HashSet},
+        fmt::Debug,
+        net::{IpAddr, SocketAddr},
+    };
 
-    use serde::Deserialize;
+    use serde::{Deserialize, Deserializer};
 
     use super::*;
+    use crate::app::encoding::round_trip::has_warned;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Flat<T> {
+        #[serde(flatten)]
+        inner: Option<Inner<T>>,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Inner<T> {
+        field: T,
+    }
+
+    fn flat<T>(field: T) -> Flat<T> {
+        Flat { inner: Some(Inner { field }) }
+    }
+
+    #[track_caller]
+    fn assert_kept<T: Debug + PartialEq + Serialize + DeserializeOwned>(value: T, format: Format) {
+        let encoded = encode(&value).unwrap();
+        assert_eq!(Format::of(&encoded), Some(format));
+        assert_eq!(decode(&encoded), Ok(value));
+        assert!(!has_warned::<T>());
+    }
+
+    #[track_caller]
+    fn assert_warns<T: Serialize + DeserializeOwned>(value: T, format: Format) {
+        assert_eq!(encode(&value), format.encode(&value));
+        assert!(has_warned::<T>());
+    }
 
     #[test]
     fn values_that_only_one_format_carries_survive() {
@@ -145,5 +137,69 @@ mod tests {
         for bad in [&b""[..], b"\x00", b"\x01{", b"\x09"] {
             assert!(decode::<u8>(bad).is_err());
         }
+    }
+
+    #[test]
+    fn json_is_taken_if_only_it_keeps_the_data() {
+        assert_kept(flat(IpAddr::from([10, 0, 0, 1])), Format::Json);
+        assert_kept("[fe80::1%3]:80".parse::<SocketAddr>().unwrap(), Format::Json);
+        assert_kept((u128::MAX, IpAddr::from([10, 0, 0, 1])), Format::Cbor);
+    }
+
+    #[test]
+    fn a_loss_in_both_formats_is_a_warning() {
+        #[derive(Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Number {
+            Short(u32),
+            Long(u64),
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Reversed(#[serde(deserialize_with = "reversed")] Vec<u8>);
+        fn reversed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+            Ok(Vec::deserialize(deserializer)?.into_iter().rev().collect())
+        }
+        assert_warns(Some(None::<u8>), Format::Cbor);
+        assert_warns(vec![Some(())], Format::Cbor);
+        assert_warns(Number::Long(1), Format::Cbor);
+        assert_warns(Reversed(vec![1, 2]), Format::Cbor);
+        assert_warns(flat(u128::MAX), Format::Json);
+        assert_warns((flat(IpAddr::from([10, 0, 0, 1])), f64::NAN), Format::Cbor);
+    }
+
+    #[test]
+    fn hash_order_skipped_fields_and_nan_are_no_loss() {
+        #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+        #[serde(from = "(Vec<u8>,)", into = "(Vec<u8>,)")]
+        struct Listed(HashSet<u8>);
+        impl From<(Vec<u8>,)> for Listed {
+            fn from((list,): (Vec<u8>,)) -> Self {
+                Self(HashSet::from_iter(list))
+            }
+        }
+        impl From<Listed> for (Vec<u8>,) {
+            fn from(set: Listed) -> Self {
+                (Vec::from_iter(set.0),)
+            }
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Scratch(f32, #[serde(skip)] u8);
+
+        assert_kept(HashMap::<u8, HashSet<u8>>::from_iter((0..50).map(|id| (id, (0..id).collect()))), Format::Cbor);
+        assert_kept(Listed((0..50).collect()), Format::Cbor);
+        let copy: Scratch = decode(&encode(&Scratch(f32::NAN, 1)).unwrap()).unwrap();
+        assert!(copy.0.is_nan() && copy.1 == 0 && !has_warned::<Scratch>());
+    }
+
+    #[test]
+    fn encodings_are_the_same_if_only_the_order_of_maps_differs() {
+        let inner = || HashMap::<u8, u128>::from_iter((0..30).map(|id| (id, u128::MAX - u128::from(id))));
+        let outer = || flat(HashMap::<u8, _>::from_iter((0..30).map(|id| (id, vec![inner()]))));
+        for format in [Format::Cbor, Format::Json] {
+            assert!(is_same(&format.encode(&outer()).unwrap(), &format.encode(&outer()).unwrap()));
+            assert!(!is_same(&format.encode(&[1, 2]).unwrap(), &format.encode(&[2, 1]).unwrap()));
+        }
+        assert!(!is_same(b"\x01{\"a\":1,\"b\":2}", b"\x01{\"a\":2,\"b\":1}"));
+        assert!(!is_same(b"\x01{\"a\":1,\"a\":2}", b"\x01{\"a\":2,\"a\":1}"));
     }
 }

@@ -25,7 +25,9 @@ pub(super) trait Observer {
     /// Reports a field that `skip_serializing_if` omits.
     fn skipped(&mut self, _name: &'static str) {}
 
-    /// Offers the count and size of the numbers in a list. Returns whether that replaces a visit to each.
+    /// Offers the count and size of the numbers in a list. Returns whether that suffices.
+    ///
+    /// If not, they follow as scalars without `enter` and `leave`, which is several times as fast.
     fn summarize_numbers(&mut self, _count: usize, _size_bytes: usize) -> bool {
         false
     }
@@ -142,6 +144,14 @@ pub(super) fn observe(value: &dyn Walkable, observer: &mut dyn Observer) {
     let _ = catch_unwind(AssertUnwindSafe(|| value.walk(observer)));
 }
 
+/// What an observer gets of a list's elements.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Visit {
+    Parts,
+    Scalars,
+    Nothing,
+}
+
 /// The serializer at one place in a value.
 struct Walk<'a> {
     observer: &'a mut dyn Observer,
@@ -172,17 +182,17 @@ impl<'a> Walk<'a> {
         Ok(self)
     }
 
-    /// Opens a list. Returns whether the observer needs its elements.
-    fn open_list(&mut self, collection: &'static str, element: &str, size_hint: (usize, Option<usize>)) -> bool {
+    /// Opens a list. Returns how to report its elements.
+    fn open_list(&mut self, collection: &'static str, element: &str, count: usize) -> Visit {
         self.observer.open(Shape::List(Some(collection)));
         let size_bytes = match element {
             "&u8" | "&i8" | "&bool" => 1,
             "&u16" | "&i16" => 2,
             "&u32" | "&i32" | "&f32" => 4,
             "&u64" | "&i64" | "&f64" => 8,
-            _ => return true,
+            _ => return Visit::Parts,
         };
-        !self.observer.summarize_numbers(size_hint.0, size_bytes)
+        if self.observer.summarize_numbers(count, size_bytes) { Visit::Nothing } else { Visit::Scalars }
     }
 
     fn open_map(&mut self, collection: &'static str, size_hint: (usize, Option<usize>)) {
@@ -281,8 +291,14 @@ impl Serializer for Walk<'_> {
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(mut self, collection: I) -> Result<(), Error> {
         let elements = collection.into_iter();
-        if self.open_list(type_name::<I>(), type_name::<I::Item>(), elements.size_hint()) {
-            for element in elements {
+        let visit = self.open_list(type_name::<I>(), type_name::<I::Item>(), elements.size_hint().0);
+        if visit == Visit::Nothing {
+            return Ok(());
+        }
+        for element in elements {
+            if visit == Visit::Scalars {
+                element.serialize(Walk::new(self.observer))?;
+            } else {
                 self.part(Part::Element, &element)?;
             }
         }
