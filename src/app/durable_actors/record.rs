@@ -1,11 +1,17 @@
-//! The stored form of a state: a CBOR map with the type's `version`, the `fields` that it knew, and the encoded `state`.
+//! The stored form of a state: a CBOR map with the type's `version`, the `fields` that a reader must know, and the encoded `state`.
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::app::{
-    encoding::{fields::Fields, value},
+    encoding::{
+        digest::Digest,
+        fields::Fields,
+        needed,
+        round_trip::{Fidelity, Original},
+        value::{self, Format},
+    },
     services::calls,
 };
 
@@ -28,11 +34,11 @@ impl OldState {
     /// Decodes it as `T`.
     ///
     /// # Errors
-    /// It is no `T`, or has a field or variant that `T` would drop.
+    /// It is no `T`, or has a field or variant that `T` would drop. A field that was never set does not count.
     pub fn decode<T: Serialize + DeserializeOwned>(&self) -> anyhow::Result<T> {
         let state: T = self.decode_lossy()?;
-        let is_whole = Fields::of(&state).include(&self.fields)
-            || value::encode(&state).is_ok_and(|again| value::contains(&again, &self.state));
+        let is_whole =
+            Fields::of(&state).include(&self.fields) || self.is_contained_in(&|format| format.encode(&state));
         ensure!(
             is_whole,
             "it has fields that this type lacks; finish the deployment, or increase VERSION and migrate it"
@@ -48,25 +54,201 @@ impl OldState {
         value::decode_changed(&self.state).map_err(|error| anyhow!(error))
     }
 
+    /// Returns whether a value has all data of this state in one of its encodings.
+    fn is_contained_in(&self, encode: &dyn Fn(Format) -> Result<Bytes, String>) -> bool {
+        let mut encodings = [Format::Cbor, Format::Json].into_iter().flat_map(encode);
+        encodings.any(|again| value::contains(&again, &self.state))
+    }
+
     pub(super) fn parse(record: &[u8]) -> anyhow::Result<Self> {
         Ok(ciborium::from_reader(record)?)
     }
 }
 
+/// The latest state of an actor. It shows whether a call has changed the value, and undoes one that fails.
+pub(super) struct Snapshot {
+    state: Bytes,
+    /// Shows changes that the format of `state` hides, so that they get another format or a warning.
+    digest: Digest,
+}
+
+/// Returns the fields of an encoded state by decoding it.
+type FieldsOfCopy = fn(&[u8]) -> Result<Fields, String>;
+
+impl Snapshot {
+    pub(super) fn of<T: Serialize + DeserializeOwned>(value: &T) -> Result<Self, String> {
+        let original = Original::new::<T>(value);
+        let (state, _) = original.encode(None)?;
+        Ok(Self { state, digest: original.digest() })
+    }
+
+    /// Returns the encoded value.
+    pub(super) fn state(&self) -> &Bytes {
+        &self.state
+    }
+
+    /// Takes `value` as the latest state, and returns its record if it has changed. An error leaves the snapshot as it was.
+    ///
+    /// An unchanged value is not decoded.
+    pub(super) fn update<T: Serialize + DeserializeOwned>(
+        &mut self,
+        version: u16,
+        value: &T,
+    ) -> Result<Option<Bytes>, String> {
+        self.update_untyped(version, &Original::new::<T>(value), fields_of_copy::<T>)
+    }
+
+    fn update_untyped(
+        &mut self,
+        version: u16,
+        value: &Original<'_>,
+        fields_of_copy: FieldsOfCopy,
+    ) -> Result<Option<Bytes>, String> {
+        let draft = Format::of(&self.state).and_then(|format| value.encode_in(format).ok());
+        if value.digest() == self.digest && draft.as_ref().is_some_and(|draft| value::is_same(draft, &self.state)) {
+            return Ok(None);
+        }
+        let (state, fidelity) = value.encode(draft.as_ref())?;
+        if state == self.state {
+            self.digest = value.digest();
+            return Ok(None);
+        }
+        let fields = match fidelity {
+            Fidelity::Same => needed::fields(value, &state),
+            Fidelity::Changed => fields_of_copy(&state)?,
+        };
+        *self = Self { state: state.clone(), digest: value.digest() };
+        Ok(Some(calls::encode(&OldState { version, fields, state })))
+    }
+}
+
 /// Returns the record of an encoded `state`. Its fields are those that survive a load by the same type.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(version: u16, state: Bytes) -> Result<Bytes, String> {
-    let fields = Fields::of(&value::decode::<T>(&state)?);
+    let fields = fields_of_copy::<T>(&state)?;
     Ok(calls::encode(&OldState { version, fields, state }))
+}
+
+fn fields_of_copy<T: Serialize + DeserializeOwned>(state: &[u8]) -> Result<Fields, String> {
+    let copy = value::decode::<T>(state)?;
+    let copy = Original::new::<T>(&copy);
+    // The hash tables of the copy have another order than `state`.
+    let again = Format::of(state).and_then(|format| copy.encode_in(format).ok());
+    Ok(needed::fields(&copy, &again.unwrap_or_default()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        collections::{BTreeMap, HashMap},
+        net::{IpAddr, SocketAddr},
+    };
+
     use super::*;
+
+    #[derive(Default, Clone, Serialize, Deserialize)]
+    struct Old {
+        id: u8,
+    }
+
+    #[derive(Default, Clone, Serialize, Deserialize)]
+    struct New {
+        id: u8,
+        note: Option<u8>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<u8>,
+    }
+
+    /// Its `note` is not null if it is absent.
+    #[derive(Default, Clone, Serialize, Deserialize)]
+    struct Preset {
+        id: u8,
+        #[serde(default = "preset")]
+        note: Option<u8>,
+    }
+
+    fn preset() -> Option<u8> {
+        Some(1)
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Flat<T> {
+        #[serde(flatten)]
+        inner: T,
+    }
+
+    /// Only JSON keeps it.
+    type Login = Flat<BTreeMap<String, IpAddr>>;
+
+    /// Returns whether `R` loads `state`, whichever way its record is built.
+    #[track_caller]
+    fn loads<R: Serialize + DeserializeOwned>(state: &(impl Serialize + DeserializeOwned)) -> bool {
+        fn records<T: Serialize + DeserializeOwned>(state: &T) -> [Bytes; 2] {
+            let updated = Snapshot::of(&()).unwrap().update(1, state).unwrap().unwrap();
+            [updated, encode::<T>(1, value::encode(state).unwrap()).unwrap()]
+        }
+        let [first, second] = records(state).map(|record| OldState::parse(&record).unwrap().decode::<R>().is_ok());
+        assert_eq!(first, second);
+        first
+    }
 
     #[test]
     fn the_stored_form_is_pinned() {
         let record = b"\xa3gversion\x02ffields@estateB\x00\x07";
         assert_eq!(encode::<u8>(2, value::encode(&7).unwrap()).unwrap(), &record[..]);
         assert_eq!(OldState::parse(record).unwrap().decode::<f64>().unwrap(), 7.0);
+    }
+
+    #[test]
+    fn a_field_that_was_never_set_allows_a_rollback() {
+        let map: HashMap<u8, _> = (0..50).map(|id| (id, vec![None, Some(New::default())])).collect();
+        let login = Flat { inner: BTreeMap::from([("from".to_owned(), IpAddr::from([10, 0, 0, 1]))]) };
+        assert!(loads::<Old>(&New::default()));
+        assert!(loads::<Flat<Old>>(&Flat { inner: New::default() }));
+        assert!(loads::<HashMap<u8, Vec<Option<Old>>>>(&map));
+        assert!(loads::<(Login, Old)>(&(login, New::default())));
+    }
+
+    #[test]
+    fn a_field_that_is_set_or_has_another_default_forbids_a_rollback() {
+        assert!(!loads::<Vec<Old>>(&vec![New::default(), New { note: Some(0), ..New::default() }]));
+        assert!(!loads::<Vec<Old>>(&vec![New::default(), New { tags: vec![1], ..New::default() }]));
+        assert!(!loads::<Old>(&Preset::default()));
+        assert!(!loads::<Old>(&Flat { inner: BTreeMap::from([("id".to_owned(), Some(1)), ("a".to_owned(), None)]) }));
+    }
+
+    #[test]
+    fn fields_of_the_same_name_are_decided_apart() {
+        #[derive(Default, Serialize, Deserialize)]
+        struct Outer<A, B> {
+            first: A,
+            map: HashMap<String, Option<u8>>,
+            second: B,
+        }
+        let state = Outer::<Preset, New> { map: [("note".to_owned(), None)].into(), ..Outer::default() };
+        assert!(loads::<Outer<Preset, Old>>(&state));
+        assert!(!loads::<Outer<Old, New>>(&state));
+    }
+
+    #[test]
+    fn a_snapshot_ignores_the_order_of_a_hash_map() {
+        let map = |last| (0..50).map(|id| (id, id == last)).collect::<HashMap<u8, _>>();
+        let mut snapshot = Snapshot::of(&map(1)).unwrap();
+        assert_eq!(snapshot.update(1, &map(1)), Ok(None));
+        assert!(snapshot.update(1, &map(2)).unwrap().is_some());
+        assert_eq!(value::decode(snapshot.state()), Ok(map(2)));
+    }
+
+    #[test]
+    fn a_snapshot_sees_the_order_of_another_map() {
+        let map = |keys: [u8; 2]| ciborium::Value::Map(keys.map(|key| (key.into(), true.into())).into());
+        assert!(Snapshot::of(&map([1, 2])).unwrap().update(1, &map([2, 1])).unwrap().is_some());
+    }
+
+    #[test]
+    fn a_snapshot_sees_a_change_that_its_format_hides() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let mut snapshot = Snapshot::of(&address("[fe80::1]:80")).unwrap();
+        let record = snapshot.update(1, &address("[fe80::1%3]:80")).unwrap().unwrap();
+        assert_eq!(OldState::parse(&record).unwrap().decode::<SocketAddr>().unwrap(), address("[fe80::1%3]:80"));
     }
 }
