@@ -16,6 +16,8 @@ use crate::{
 
 const RACES: usize = 20;
 const RACERS: u8 = 8;
+/// No state reaches this version, and it fits a signed 64-bit column.
+const PROBE_VERSION: u64 = 1 << 62;
 
 /// Checks a [`Store`] against its contract. It leaves some small rows, whose actor names start with `store-suite`.
 /// It cannot check that writes survive a crash of the database, or how the store classifies that failure.
@@ -26,7 +28,9 @@ pub async fn store_suite(store: impl Store) -> anyhow::Result<()> {
     let store: Arc<dyn Store> = Arc::new(store);
     let run = Machine::default().seed();
     let id = |name: &str| StateId { actor: "store-suite", id: format!("{run:x}-{name}") };
+    let identity = store.identity().await.map_err(|error| anyhow!(error))?;
     versions(&*store, &id("versions")).await?;
+    probe(&*store, &id("probe")).await?;
     let long = "x".repeat(490);
     let names = ["a", "A", "á", "a ", "%", "_", "'; --\\\"🦀", &long, &long[1..]];
     for id in names.map(id).into_iter().chain([StateId { actor: "store-suite-2", ..id("a") }]) {
@@ -37,6 +41,21 @@ pub async fn store_suite(store: impl Store) -> anyhow::Result<()> {
         // Each id has a race for its first save, and one for a later save.
         race(&store, id(&format!("race-{}", round / 2))).await?;
     }
+    ensure!(
+        store.identity().await.map_err(|error| anyhow!(error))? == identity,
+        "the identity must not change with the states"
+    );
+    Ok(())
+}
+
+/// Checks the write with which a host finds out whether its store works again.
+async fn probe(store: &dyn Store, id: &StateId) -> anyhow::Result<()> {
+    let result = store.save(id, PROBE_VERSION, "probe".into()).await;
+    ensure!(
+        matches!(result, Err(SaveError::Conflict)),
+        "a save that expects version {PROBE_VERSION} of an id that was never saved must conflict: {result:?}"
+    );
+    ensure!(load(store, id).await? == Stored::default(), "a save that conflicts must store nothing");
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
     sync::{Arc, Mutex},
 };
 
@@ -12,25 +13,34 @@ use super::store::{SaveError, StateId, Store, Stored};
 use crate::provider::BoxError;
 
 /// A [`Store`] in the memory of this process, for tests. Clones share their states.
-#[derive(Debug, Clone, Default)]
-pub struct MemoryStore(Arc<Mutex<BTreeMap<StateId, Stored>>>);
+#[derive(Debug, Clone)]
+pub struct MemoryStore {
+    states: Arc<Mutex<BTreeMap<StateId, Stored>>>,
+    /// Random, so that it also differs between processes.
+    identity: u64,
+}
+
+impl Default for MemoryStore {
+    fn default() -> Self {
+        Self { states: Arc::default(), identity: RandomState::new().hash_one(()) }
+    }
+}
 
 impl MemoryStore {
     fn write(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
-        let mut states = self.0.lock().expect("no panic under this lock");
-        let stored = states.entry(id.clone()).or_default();
-        if stored.version != expected {
+        let mut states = self.states.lock().expect("no panic under this lock");
+        if states.get(id).map_or(0, |stored| stored.version) != expected {
             return Err(SaveError::Conflict);
         }
-        *stored = Stored { version: expected + 1, state };
-        Ok(stored.version)
+        states.insert(id.clone(), Stored { version: expected + 1, state });
+        Ok(expected + 1)
     }
 }
 
 #[async_trait]
 impl Store for MemoryStore {
     async fn load(&self, id: &StateId) -> Result<Stored, BoxError> {
-        Ok(self.0.lock().expect("no panic under this lock").get(id).cloned().unwrap_or_default())
+        Ok(self.states.lock().expect("no panic under this lock").get(id).cloned().unwrap_or_default())
     }
 
     async fn save(&self, id: &StateId, expected: u64, state: Bytes) -> Result<u64, SaveError> {
@@ -39,5 +49,9 @@ impl Store for MemoryStore {
 
     async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
         self.write(id, expected, None)
+    }
+
+    async fn identity(&self) -> Result<Option<String>, BoxError> {
+        Ok(Some(format!("memory:{:016x}", self.identity)))
     }
 }
