@@ -48,6 +48,8 @@ mod processes;
 mod provider_suite;
 mod service;
 mod sqlite;
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
+mod stores;
 mod warm_hits;
 mod watching;
 mod wrappers;

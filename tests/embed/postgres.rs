@@ -12,27 +12,44 @@ const NOBODY: u32 = 65_534;
 pub(crate) struct Postgres {
     folder: tempfile::TempDir,
     programs: PathBuf,
+    port: u16,
 }
 
 impl Postgres {
     pub(crate) fn start() -> Self {
+        let server = Self::without_data(5432);
+        server.create_data();
+        server.listen("");
+        server
+    }
+
+    /// Returns a server that has only its folder. The port is also part of the socket's name.
+    pub(crate) fn without_data(port: u16) -> Self {
         let versions = std::fs::read_dir("/usr/lib/postgresql").expect("tests/run installs PostgreSQL");
         let programs = versions
             .map(|entry| entry.unwrap().path().join("bin"))
             .filter(|folder| folder.join("initdb").exists())
             .max()
             .unwrap();
-        let server = Self { folder: tempfile::tempdir_in("/tmp").unwrap(), programs };
+        let server = Self { folder: tempfile::tempdir_in("/tmp").unwrap(), programs, port };
         if rustix::process::geteuid().is_root() {
             std::os::unix::fs::chown(server.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         }
-        server.run("initdb", &["--no-sync", "--auth=trust", "--username=test", "--encoding=UTF8", "--no-locale"]);
-        server.run("pg_ctl", &["start", "--log=log", "-o", &format!("-h '' -k {}", server.path().display())]);
         server
     }
 
+    pub(crate) fn create_data(&self) {
+        self.run("initdb", &["--no-sync", "--auth=trust", "--username=test", "--encoding=UTF8", "--no-locale"]);
+    }
+
+    /// Starts the server on its socket, and with TCP on `address` unless that is empty.
+    pub(crate) fn listen(&self, address: &str) {
+        let options = format!("-h '{address}' -p {} -k {}", self.port, self.path().display());
+        self.run("pg_ctl", &["start", "--log=log", "-o", &options]);
+    }
+
     pub(crate) fn url(&self) -> String {
-        format!("host={} user=test dbname=postgres", self.path().display())
+        format!("host={} port={} user=test dbname=postgres", self.path().display(), self.port)
     }
 
     /// Ends the server without a checkpoint, and waits until it has recovered.
@@ -40,18 +57,24 @@ impl Postgres {
         self.run("pg_ctl", &["restart", "--log=log", "--mode=immediate"]);
     }
 
-    fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    fn run(&self, program: &str, arguments: &[&str]) {
-        let mut command = Command::new(self.programs.join(program));
-        command.args(arguments).env_clear().env("PGDATA", self.path().join("data")).current_dir(self.path());
+    /// Runs one of the server's programs.
+    pub(crate) fn run(&self, program: &str, arguments: &[&str]) {
+        let output = self.command(&self.programs.join(program)).args(arguments).output().unwrap();
+        assert!(output.status.success() || std::thread::panicking(), "{program}: {output:?}");
+    }
+
+    /// Returns a command that runs in the server's folder, as its user.
+    pub(crate) fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().env("PGDATA", self.path().join("data")).current_dir(self.path());
         if rustix::process::geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
-        let output = command.output().unwrap();
-        assert!(output.status.success() || std::thread::panicking(), "{program}: {output:?}");
+        command
     }
 }
 

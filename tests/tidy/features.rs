@@ -65,6 +65,16 @@ fn each_feature_brings_what_it_needs_alone() {
 }
 
 #[test]
+fn each_store_brings_only_its_own_database() {
+    for (feature, own, other) in [("postgres", "tokio-postgres", "rusqlite"), ("sqlite", "rusqlite", "tokio-postgres")]
+    {
+        let found = crates(feature);
+        assert!(found.contains(own) && !found.contains(other), "{feature}: {found:?}");
+        assert_eq!(dear(feature), Vec::<&str>::new(), "{feature}");
+    }
+}
+
+#[test]
 fn the_simulator_alone_brings_no_http_and_no_command_line() {
     let found = crates_of("datad-sim", "");
     assert!(found.contains("datad-gossip"), "{found:?}");

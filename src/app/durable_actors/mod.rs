@@ -11,6 +11,8 @@ mod memory;
 mod postgres;
 mod record;
 mod saver;
+#[cfg(feature = "sqlite")]
+mod sqlite;
 mod store;
 
 #[cfg(feature = "postgres")]
@@ -19,6 +21,8 @@ pub use deadpool_postgres;
 pub(crate) use self::actor::DurableActor;
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresStore;
+#[cfg(feature = "sqlite")]
+pub use self::sqlite::SqliteStore;
 pub use self::{
     definition::{Context, Durable, DurableError},
     handle::DurableHandle,

@@ -1,0 +1,286 @@
+//! The store in a SQLite file.
+//!
+//! One thread writes and another reads, so no call blocks the runtime, and reads do not wait for the write lock. Writes that arrive
+//! during a commit share the next one.
+
+use std::{
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, TransactionBehavior};
+use tokio::sync::{mpsc, oneshot};
+
+use super::store::{SaveError, StateId, Store, Stored};
+use crate::provider::BoxError;
+
+/// Marks the file as ours. It is "dtad" in ASCII.
+const APPLICATION_ID: i32 = 0x6474_6164;
+/// Further callers wait for room in the queue.
+const QUEUED_CALLS_MAX: usize = 4_096;
+/// These limit how long a transaction keeps other processes from writing.
+const COMMIT_ROWS_MAX: usize = 1_024;
+const COMMIT_BYTES_MAX: usize = 4 << 20;
+/// SQLite's own backoff grows to 100 ms, with which a busy process would starve the others.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// About ten seconds, so that a write fails as not applied before a host gives up by default.
+const LOCK_RETRIES_MAX: i32 = 9_000;
+
+const CREATE: &str = "
+    CREATE TABLE datad_actors (
+        actor TEXT NOT NULL, id TEXT NOT NULL, version INTEGER NOT NULL, state BLOB, PRIMARY KEY (actor, id)
+    ) STRICT;
+    CREATE TABLE datad_identity (identity TEXT NOT NULL) STRICT;
+    INSERT INTO datad_identity VALUES (hex(randomblob(16)));";
+const LOAD: &str = "SELECT version, state FROM datad_actors WHERE actor = ?1 AND id = ?2";
+const VERSION: &str = "SELECT version, NULL FROM datad_actors WHERE actor = ?1 AND id = ?2";
+const INSERT: &str =
+    "INSERT INTO datad_actors (actor, id, version, state) VALUES (?1, ?2, ?3 + 1, ?4) ON CONFLICT DO NOTHING";
+const UPDATE: &str =
+    "UPDATE datad_actors SET version = ?3 + 1, state = ?4 WHERE actor = ?1 AND id = ?2 AND version = ?3";
+
+/// A [`Store`] in a SQLite file, for nodes on one machine. Cheap to clone.
+///
+/// A write returns once it is synced to disk. Several stores and processes can share the file, but not over a network file system.
+#[derive(Debug, Clone)]
+pub struct SqliteStore {
+    path: PathBuf,
+    identity: String,
+    reads: mpsc::Sender<ReadCall>,
+    writes: mpsc::Sender<WriteCall>,
+}
+
+struct ReadCall {
+    sql: &'static str,
+    id: StateId,
+    reply: oneshot::Sender<Result<Stored, BoxError>>,
+}
+
+struct WriteCall {
+    id: StateId,
+    expected: u64,
+    state: Option<Bytes>,
+    reply: oneshot::Sender<Result<u64, SaveError>>,
+}
+
+impl SqliteStore {
+    /// Opens the file at `path`, and creates it if necessary. Its folder must exist.
+    ///
+    /// # Errors
+    /// The file cannot be created or written, is no SQLite database, or is the database of something else.
+    pub async fn open(path: impl AsRef<Path>) -> anyhow::Result<Self> {
+        Self::open_in_background(path.as_ref().to_owned()).await
+    }
+
+    fn open_in_background(path: PathBuf) -> BoxFuture<'static, anyhow::Result<Self>> {
+        let open = move || Self::start(&path).with_context(|| format!("cannot open the store {}", path.display()));
+        async move { tokio::task::spawn_blocking(open).await? }.boxed()
+    }
+
+    fn start(path: &Path) -> anyhow::Result<Self> {
+        ensure!(!path.is_dir(), "it is a folder; name a file");
+        if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
+            ensure!(folder.is_dir(), "its folder does not exist; create that first");
+        }
+        let mut writer = connect(path)?;
+        ensure!(!writer.is_readonly(rusqlite::MAIN_DB)?, "it is read-only; check its permissions");
+        prepare_file(&mut writer)?;
+        let random: String = writer.query_row("SELECT identity FROM datad_identity", (), |row| row.get(0))?;
+        let identity = format!("sqlite:{random}:{}", file_identity(path)?);
+        let reader = connect(path)?;
+
+        let (reads, read_calls) = mpsc::channel(QUEUED_CALLS_MAX);
+        let (writes, write_calls) = mpsc::channel(QUEUED_CALLS_MAX);
+        thread::Builder::new().name("sqlite-reader".to_owned()).spawn(move || serve_reads(&reader, read_calls))?;
+        thread::Builder::new().name("sqlite-writer".to_owned()).spawn(move || serve_writes(writer, write_calls))?;
+        Ok(Self { path: path.to_owned(), identity, reads, writes })
+    }
+
+    async fn read(&self, sql: &'static str, id: &StateId) -> Result<Stored, BoxError> {
+        let (reply, receiver) = oneshot::channel();
+        self.reads.send(ReadCall { sql, id: id.clone(), reply }).await.map_err(|_| self.stopped())?;
+        receiver.await.map_err(|_| self.stopped())?.map_err(|cause| self.with_path(&cause))
+    }
+
+    async fn write(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
+        let (reply, receiver) = oneshot::channel();
+        let call = WriteCall { id: id.clone(), expected, state, reply };
+        self.writes.send(call).await.map_err(|_| SaveError::NotApplied(self.stopped()))?;
+        match receiver.await {
+            Ok(Err(SaveError::NotApplied(cause))) => Err(SaveError::NotApplied(self.with_path(&cause))),
+            Ok(Err(SaveError::Unknown(cause))) => Err(SaveError::Unknown(self.with_path(&cause))),
+            Ok(result) => result,
+            Err(_) => Err(SaveError::Unknown(self.stopped())),
+        }
+    }
+
+    fn with_path(&self, cause: &BoxError) -> BoxError {
+        format!("{}: {cause}", self.path.display()).into()
+    }
+
+    fn stopped(&self) -> BoxError {
+        self.with_path(&"the store's thread has stopped".into())
+    }
+}
+
+#[async_trait]
+impl Store for SqliteStore {
+    async fn load(&self, id: &StateId) -> Result<Stored, BoxError> {
+        self.read(LOAD, id).await
+    }
+
+    async fn save(&self, id: &StateId, expected: u64, state: Bytes) -> Result<u64, SaveError> {
+        self.write(id, expected, Some(state)).await
+    }
+
+    async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
+        self.write(id, expected, None).await
+    }
+
+    async fn version(&self, id: &StateId) -> Result<u64, BoxError> {
+        Ok(self.read(VERSION, id).await?.version)
+    }
+
+    async fn identity(&self) -> Result<Option<String>, BoxError> {
+        Ok(Some(self.identity.clone()))
+    }
+}
+
+fn connect(path: &Path) -> rusqlite::Result<Connection> {
+    let mut connection = Connection::open(path)?;
+    connection.busy_handler(Some(wait_for_lock))?;
+    // On macOS, only `fullfsync` flushes the disk's cache.
+    connection.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
+    Ok(connection)
+}
+
+/// Waits before another attempt to get a lock, and returns whether to make it.
+#[allow(clippy::disallowed_methods, reason = "it runs only on threads that may block")]
+fn wait_for_lock(retries: i32) -> bool {
+    thread::sleep(LOCK_RETRY_DELAY);
+    retries < LOCK_RETRIES_MAX
+}
+
+/// Creates the tables in an empty database, and turns on the write-ahead log. A foreign database stays unchanged.
+fn prepare_file(connection: &mut Connection) -> anyhow::Result<()> {
+    if is_empty(connection)? {
+        let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        // Another process may have been first.
+        if is_empty(&transaction)? {
+            transaction.execute_batch(CREATE)?;
+            transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
+        }
+        transaction.commit()?;
+    }
+    // This upgrades a read lock, for which SQLite does not call the busy handler.
+    let mut retries = 0;
+    let mode: String = loop {
+        match connection.query_row("PRAGMA journal_mode = WAL", (), |row| row.get(0)) {
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) && wait_for_lock(retries) => {
+                retries += 1;
+            }
+            result => break result?,
+        }
+    };
+    ensure!(mode == "wal", "it cannot have a write-ahead log; name a file on a local disk");
+    Ok(())
+}
+
+/// Returns whether the database is new, and fails if it is neither new nor ours.
+fn is_empty(connection: &Connection) -> anyhow::Result<bool> {
+    const CONTENTS: &str = "SELECT application_id, (SELECT count(*) FROM sqlite_schema) FROM pragma_application_id";
+    let (application, objects): (i32, i64) = connection.query_row(CONTENTS, (), |row| row.try_into())?;
+    let is_empty = application == 0 && objects == 0;
+    ensure!(is_empty || application == APPLICATION_ID, "it is another application's database; name a new file");
+    Ok(is_empty)
+}
+
+/// Returns what distinguishes the file from a copy of it. The path would differ between containers that share the file.
+#[cfg(unix)]
+fn file_identity(path: &Path) -> std::io::Result<String> {
+    Ok(std::os::unix::fs::MetadataExt::ino(&path.metadata()?).to_string())
+}
+
+/// Returns what distinguishes the file from a copy of it.
+#[cfg(not(unix))]
+fn file_identity(path: &Path) -> std::io::Result<String> {
+    Ok(path.canonicalize()?.display().to_string())
+}
+
+fn serve_reads(connection: &Connection, mut calls: mpsc::Receiver<ReadCall>) {
+    while let Some(call) = calls.blocking_recv() {
+        if !call.reply.is_closed() {
+            let _ = call.reply.send(read_row(connection, call.sql, &call.id));
+        }
+    }
+}
+
+fn read_row(connection: &Connection, sql: &str, id: &StateId) -> Result<Stored, BoxError> {
+    let row = connection.prepare(sql)?.query_row((id.actor, &id.id), |row| row.try_into()).optional()?;
+    let (version, state): (i64, Option<Vec<u8>>) = row.unwrap_or_default();
+    Ok(Stored { version: version.try_into()?, state: state.map(Bytes::from) })
+}
+
+fn serve_writes(mut connection: Connection, mut calls: mpsc::Receiver<WriteCall>) {
+    while let Some(first) = calls.blocking_recv() {
+        match connection.transaction_with_behavior(TransactionBehavior::Immediate) {
+            Ok(transaction) => commit_group(transaction, first, &mut calls),
+            Err(error) => {
+                // Otherwise each queued write would wait for the lock in turn.
+                let queued = std::iter::from_fn(|| calls.try_recv().ok()).take(QUEUED_CALLS_MAX);
+                for call in queued.chain([first]) {
+                    let _ = call.reply.send(Err(SaveError::NotApplied(error.to_string().into())));
+                }
+            }
+        }
+    }
+}
+
+/// Applies `first` and the writes behind it. Even a conflict is reported only after the commit, because its cause may be in it.
+fn commit_group(transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc::Receiver<WriteCall>) {
+    let queued = std::iter::from_fn(|| calls.try_recv().ok());
+    let mut results = Vec::new();
+    let mut size_bytes = 0;
+    for call in [first].into_iter().chain(queued).take(COMMIT_ROWS_MAX) {
+        if call.reply.is_closed() {
+            continue;
+        }
+        let result = write_row(&transaction, &call);
+        // Some errors, such as a full disk, roll back the whole transaction.
+        if let Err(SaveError::NotApplied(cause)) = &result
+            && transaction.is_autocommit()
+        {
+            for reply in results.into_iter().map(|(reply, _)| reply).chain([call.reply]) {
+                let _ = reply.send(Err(SaveError::NotApplied(cause.to_string().into())));
+            }
+            return;
+        }
+        size_bytes += call.state.as_ref().map_or(0, Bytes::len);
+        results.push((call.reply, result));
+        if size_bytes >= COMMIT_BYTES_MAX {
+            break;
+        }
+    }
+    let committed = transaction.commit();
+    for (reply, result) in results {
+        let _ = match &committed {
+            Ok(()) => reply.send(result),
+            Err(error) => reply.send(Err(SaveError::Unknown(error.to_string().into()))),
+        };
+    }
+}
+
+fn write_row(connection: &Connection, call: &WriteCall) -> Result<u64, SaveError> {
+    let sql = if call.expected == 0 { INSERT } else { UPDATE };
+    let values = (call.id.actor, &call.id.id, call.expected.cast_signed(), call.state.as_deref());
+    match connection.prepare(sql).and_then(|mut statement| statement.execute(values)) {
+        Ok(0) => Err(SaveError::Conflict),
+        Ok(_) => Ok(call.expected + 1),
+        Err(error) => Err(SaveError::NotApplied(error.into())),
+    }
+}
