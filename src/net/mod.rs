@@ -39,6 +39,7 @@ mod graceful_close;
 mod headers;
 pub(crate) mod identity;
 mod multiplex_client;
+mod multiplex_pair;
 mod multiplex_server;
 mod no_socket;
 mod peer;

@@ -1,7 +1,10 @@
-//! Sends all calls to a peer's actors and caches over one stream.
+//! Sends many calls to a peer's actors and caches over one stream.
 //!
 //! A call that waits then takes only memory, where a stream of its own would count towards QUIC's limit. Calls that are made
 //! together also share a frame. The stream is opened by the first call, and closed when there are none.
+//!
+//! Large messages do not delay small ones: large requests have a multiplexer of their own, and large replies a
+//! [second stream](super::multiplex_pair). There, a reply may overtake the earlier ones of its call, which are then dropped.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, channel::mpsc};
+use futures::{Stream, StreamExt, channel::mpsc, future::try_join};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
@@ -20,7 +23,7 @@ use super::{
     graceful_close::has_answered_all,
     wire::{
         Rejection, StreamHeader,
-        multiplex::{CallId, Command, Part, ServiceCall},
+        multiplex::{CallId, Command, PairId, Part, ServiceCall},
     },
 };
 use crate::{
@@ -34,15 +37,31 @@ const BATCH_BYTES: usize = 64 << 10;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const REPLY_BYTES_MAX: usize = 2 * value::BYTES_MAX;
 
-/// The outgoing calls of one connection.
-#[derive(Debug, Default)]
+/// Outgoing calls of one connection.
+#[derive(Debug)]
 pub(super) struct Multiplexer {
+    streams: Streams,
     state: Mutex<State>,
     queued: Notify,
 }
 
+/// How many streams carry the replies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Streams {
+    One,
+    Pair,
+}
+
+/// One stream of a pair.
+#[derive(Clone, Copy)]
+enum Lane {
+    Main,
+    Large,
+}
+
 #[derive(Debug, Default)]
 struct State {
+    last_pair: PairId,
     last_id: CallId,
     /// The last call that may have left this node.
     last_sent: CallId,
@@ -56,7 +75,8 @@ struct State {
 #[derive(Debug)]
 struct Waiter {
     replies: mpsc::UnboundedSender<Result<Bytes, CallError>>,
-    pieces: Vec<u8>,
+    /// The start of the next reply on each [`Lane`].
+    pieces: [Vec<u8>; 2],
 }
 
 /// The replies to one call. After [`CallError::Refused`], the call was not handled. Dropping this cancels it.
@@ -74,12 +94,16 @@ enum End {
 }
 
 impl Multiplexer {
+    pub(super) fn new(streams: Streams) -> Arc<Self> {
+        Arc::new(Self { streams, state: Mutex::default(), queued: Notify::new() })
+    }
+
     pub(super) fn call(self: &Arc<Self>, connection: &quinn::Connection, call: ServiceCall) -> Replies {
         let (sender, replies) = mpsc::unbounded();
         let mut state = self.state();
         state.last_id.0 += 1;
         let id = state.last_id;
-        state.waiting.insert(id, Waiter { replies: sender, pieces: Vec::new() });
+        state.waiting.insert(id, Waiter { replies: sender, pieces: Default::default() });
         state.commands.push_back(Command::Start(id, call));
         let had_stream = std::mem::replace(&mut state.has_stream, true);
         drop(state);
@@ -107,21 +131,32 @@ impl Multiplexer {
     }
 
     async fn exchange(&self, connection: &quinn::Connection) -> Result<End, CodecError> {
-        let (mut send, recv) = connection.open_bi().await.map_err(|error| CodecError::Broken(error.to_string()))?;
-        codec::write_frame(&mut send, &StreamHeader::Multiplex).await?;
+        let mut header = StreamHeader::Multiplex;
+        let mut large = None;
+        if self.streams == Streams::Pair {
+            let pair = self.state().next_pair();
+            let (_, recv) = open(connection, &StreamHeader::LargeReplies(pair)).await?;
+            header = StreamHeader::MultiplexPaired(pair);
+            large = Some(recv);
+        }
+        let (send, recv) = open(connection, &header).await?;
+        let read_large = async {
+            let Some(recv) = large else { return Ok(()) };
+            self.read(Lane::Large, recv).await
+        };
         tokio::select! {
             biased;
-            ended = self.read(recv) => ended.map(|()| End::Finished),
+            ended = try_join(self.read(Lane::Main, recv), read_large) => ended.map(|_| End::Finished),
             // After a failed write, the replies that have arrived still count.
             Ok(()) = self.write(send) => Ok(End::Idle),
         }
     }
 
-    async fn read(&self, mut recv: quinn::RecvStream) -> Result<(), CodecError> {
+    async fn read(&self, lane: Lane, mut recv: quinn::RecvStream) -> Result<(), CodecError> {
         while let Some(parts) = codec::read_frame::<Vec<(CallId, Part)>>(&mut recv, FRAME_BYTES_MAX).await? {
             self.state().last_replies = parts.len();
             for (id, part) in parts {
-                self.state().receive(id, part)?;
+                self.state().receive(lane, id, part)?;
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -153,7 +188,21 @@ impl Multiplexer {
     }
 }
 
+async fn open(
+    connection: &quinn::Connection,
+    header: &StreamHeader,
+) -> Result<(quinn::SendStream, quinn::RecvStream), CodecError> {
+    let (mut send, recv) = connection.open_bi().await.map_err(|error| CodecError::Broken(error.to_string()))?;
+    codec::write_frame(&mut send, header).await?;
+    Ok((send, recv))
+}
+
 impl State {
+    fn next_pair(&mut self) -> PairId {
+        self.last_pair.0 += 1;
+        self.last_pair
+    }
+
     fn has_several_callers(&self) -> bool {
         self.waiting.len() > 1 || self.last_replies > 1
     }
@@ -182,16 +231,17 @@ impl State {
         !self.has_stream
     }
 
-    fn receive(&mut self, id: CallId, part: Part) -> Result<(), CodecError> {
+    fn receive(&mut self, lane: Lane, id: CallId, part: Part) -> Result<(), CodecError> {
         let Some(waiter) = self.waiting.get_mut(&id) else { return Ok(()) };
+        let pieces = &mut waiter.pieces[lane as usize];
         match part {
-            Part::Piece(_) if waiter.pieces.len() > REPLY_BYTES_MAX => {
-                return Err(CodecError::TooLong { bytes: waiter.pieces.len(), limit: REPLY_BYTES_MAX });
+            Part::Piece(_) if pieces.len() > REPLY_BYTES_MAX => {
+                return Err(CodecError::TooLong { bytes: pieces.len(), limit: REPLY_BYTES_MAX });
             }
-            Part::Piece(bytes) => waiter.pieces.extend_from_slice(&bytes),
-            Part::Reply(bytes) => waiter.complete(bytes),
+            Part::Piece(bytes) => pieces.extend_from_slice(&bytes),
+            Part::Reply(bytes) => waiter.complete(lane, bytes),
             Part::Last(bytes) => {
-                waiter.complete(bytes);
+                waiter.complete(lane, bytes);
                 self.waiting.remove(&id);
             }
             Part::Refused(rejection) => {
@@ -204,10 +254,11 @@ impl State {
 }
 
 impl Waiter {
-    fn complete(&mut self, mut reply: Bytes) {
-        if !self.pieces.is_empty() {
-            self.pieces.extend_from_slice(&reply);
-            reply = std::mem::take(&mut self.pieces).into();
+    fn complete(&mut self, lane: Lane, mut reply: Bytes) {
+        let pieces = &mut self.pieces[lane as usize];
+        if !pieces.is_empty() {
+            pieces.extend_from_slice(&reply);
+            reply = std::mem::take(pieces).into();
         }
         if !reply.is_empty() {
             let _ = self.replies.unbounded_send(Ok(reply));

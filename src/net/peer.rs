@@ -17,9 +17,10 @@ use super::{
     errors::CallError,
     graceful_close::Messages,
     headers::list,
-    multiplex_client::{Multiplexer, Replies},
+    multiplex_client::{Multiplexer, Replies, Streams},
+    multiplex_pair::{PIECE_BYTES, Pairing},
     transport::DIAL_TIMEOUT,
-    wire::multiplex::ServiceCall,
+    wire::multiplex::{PairId, ServiceCall},
     wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader, compat},
 };
 use crate::{
@@ -53,7 +54,9 @@ pub(crate) struct Peer {
     pub(super) since: Instant,
     pub(super) rooms: StreamLimits,
     pub(super) messages: Messages,
-    multiplexer: Arc<Multiplexer>,
+    pub(super) pairing: Pairing,
+    small_requests: Arc<Multiplexer>,
+    large_requests: Arc<Multiplexer>,
     /// When the peer last answered on this connection, in milliseconds after `since`; 0 if never.
     answered_ms: AtomicU64,
     /// Likewise, when this node last probed it.
@@ -97,6 +100,7 @@ impl Peer {
     pub(super) fn new(hello: Hello, revision: u16, connection: quinn::Connection) -> Self {
         let Hello { revision: theirs, name, incarnation, advertise } = hello;
         let revision = revision.min(theirs);
+        let has_pairs = revision >= StreamHeader::MultiplexPaired(PairId::default()).since();
         let rooms = StreamLimits::default();
         let since = Instant::now();
         let answered_ms = AtomicU64::new(0);
@@ -110,7 +114,9 @@ impl Peer {
             since,
             rooms,
             messages: Messages::default(),
-            multiplexer: Arc::default(),
+            pairing: Pairing::default(),
+            small_requests: Multiplexer::new(if has_pairs { Streams::Pair } else { Streams::One }),
+            large_requests: Multiplexer::new(Streams::One),
             answered_ms,
             probed_ms,
         }
@@ -164,9 +170,10 @@ impl Peer {
         }
     }
 
-    /// Starts a call to an actor or a cache on the shared stream. Returns `None` if the peer's release lacks that.
+    /// Starts a call to an actor or a cache on a shared stream. Returns `None` if the peer's release lacks that.
     pub(crate) fn call_service(&self, call: ServiceCall) -> Option<Replies> {
-        (self.revision >= StreamHeader::Multiplex.since()).then(|| self.multiplexer.call(&self.connection, call))
+        let multiplexer = if call.body.len() > PIECE_BYTES { &self.large_requests } else { &self.small_requests };
+        (self.revision >= StreamHeader::Multiplex.since()).then(|| multiplexer.call(&self.connection, call))
     }
 
     async fn ask(&self, call: Call, timeout: Duration) -> Result<Reply, CallError> {

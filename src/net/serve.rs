@@ -322,7 +322,12 @@ async fn answer(
             drop(inbound);
             tell(news, send).await
         }
-        StreamHeader::Multiplex => multiplex_server::answer(inbound, &peer, send, recv).await,
+        StreamHeader::Multiplex => multiplex_server::answer(inbound, &peer, send, None, recv).await,
+        StreamHeader::MultiplexPaired(pair) => multiplex_server::answer_paired(inbound, &peer, pair, send, recv).await,
+        StreamHeader::LargeReplies(pair) => {
+            peer.pairing.offer(pair, send);
+            Ok(())
+        }
         StreamHeader::Exchange(head) => exchange::answer(inbound, &peer, head, send, recv).await,
     }
 }

@@ -296,11 +296,13 @@ fn the_wire_form_of_stops_and_concerns_is_pinned() {
 fn the_wire_form_of_multiplexed_calls_and_missed_updates_is_pinned() {
     use super::{
         calls::Missed,
-        multiplex::{CallId, Command, Part, ServiceCall},
+        multiplex::{CallId, Command, PairId, Part, ServiceCall},
     };
     let key = crate::key::Key::new("k").unwrap();
     let call = ServiceCall { path: "p".into(), key: key.clone(), body: "b".into() };
     pinned(&StreamHeader::Multiplex, "05");
+    pinned(&StreamHeader::MultiplexPaired(PairId(1)), "0601");
+    pinned(&StreamHeader::LargeReplies(PairId(1)), "0701");
     pinned(&vec![Command::Start(CallId(7), call), Command::Cancel(CallId(7))], "0200070170016b01620107");
     let parts =
         [Part::Piece("a".into()), Part::Reply("b".into()), Part::Last("".into()), Part::Refused(Rejection::NotHeld)];

@@ -13,6 +13,8 @@
 //! bi   StreamHeader::Exchange body... -> ResponseHead body...
 //! bi   StreamHeader::Watch   -> MemberNews, MemberNews, ...   until either side goes
 //! bi   StreamHeader::Multiplex, [Command], ... -> [(CallId, Part)], ...
+//! bi   StreamHeader::MultiplexPaired            the same
+//! bi   StreamHeader::LargeReplies -> [(CallId, Part)], ...
 //! uni  gossip message, compressed if it is large
 //! ```
 
@@ -60,6 +62,10 @@ pub(crate) enum StreamHeader {
     Watch,
     /// Carries many calls to actors and caches.
     Multiplex,
+    /// Like `Multiplex`, but large replies take the other stream of this pair.
+    MultiplexPaired(multiplex::PairId),
+    /// Carries only those large replies.
+    LargeReplies(multiplex::PairId),
 }
 
 impl StreamHeader {
@@ -68,6 +74,7 @@ impl StreamHeader {
         match self {
             Self::Hello(_) | Self::Feed(_) | Self::Watch => 0,
             Self::Multiplex => REVISION_CONCERNS,
+            Self::MultiplexPaired(_) | Self::LargeReplies(_) => revision::REVISION_PAIRS,
             Self::Call(call) => call.since(),
             Self::Exchange(head) => head.purpose.since(),
         }

@@ -18,6 +18,10 @@ pub(crate) struct ServiceCall {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CallId(pub(crate) u64);
 
+/// Identifies a pair of streams within its connection and direction. The first is 1.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct PairId(pub(crate) u64);
+
 /// What the caller sends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
