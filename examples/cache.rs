@@ -40,10 +40,10 @@ pub(crate) async fn rename() -> anyhow::Result<Vec<String>> {
     names.extend(users.get(&7).await?.map(|user| user.name.clone()));
 
     cluster.kill(0).await;
-    database.lock().unwrap().insert(7, "new name".to_owned());
     names.extend(users.get(&7).await?.map(|user| user.name.clone()));
 
-    users.invalidate(&7).await?;
+    let write = async move { database.lock().unwrap().insert(7, "new name".to_owned()) };
+    users.invalidate_after(&[7], write).await?.invalidation?;
     for client in cluster.clients() {
         names.extend(users.at(&client).get(&7).await?.map(|user| user.name.clone()));
     }

@@ -167,7 +167,7 @@ pub use self::core::{
     membership::{Member, MemberState, View},
     placement, registry,
 };
-pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext};
+pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext, Written};
 pub use app::durable_actors::{self, Durable, DurableError};
 pub use app::key_actors::{Activation, KeyActor, KeyActorHandle};
 pub use client::transport::{KeyTransport, PathError, PathTransport};

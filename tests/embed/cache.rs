@@ -137,7 +137,7 @@ async fn no_reader_sees_an_invalidated_value_while_members_change() {
 }
 
 #[tokio::test]
-async fn only_the_member_that_missed_an_invalidation_empties_its_cache() {
+async fn a_member_that_missed_an_invalidation_drops_only_that_key() {
     let (cache, database) = numbers(Cache::builder("numbers"));
     let site = common::Cluster::start(0).await;
     let first = site.builder("a").cache(&cache).start().await.unwrap();
@@ -159,7 +159,7 @@ async fn only_the_member_that_missed_an_invalidation_empties_its_cache() {
     until_alive(2).await;
     assert_all(&cache, &clients, 1, Some(2)).await;
     let entries = clients.map(|client| cache.at(&client).usage().entries);
-    assert!(matches!(entries, [9 | 10, 0 | 1]), "{entries:?}");
+    assert_eq!(entries, [10, 10]);
 }
 
 #[tokio::test]

@@ -31,6 +31,7 @@ mod sqlite_example;
 
 mod build_cache;
 mod cache;
+mod cache_limits;
 mod cache_outages;
 mod client;
 mod counter;
@@ -40,6 +41,7 @@ mod hosts;
 mod kept;
 mod key_actors;
 mod loaders;
+mod logs;
 mod messages;
 mod missed_updates;
 #[cfg(feature = "postgres")]

@@ -1,6 +1,9 @@
 //! The shop itself: cached prices, wallets, and an actor for each customer's orders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use datad_gossip::{
     Activation, Cache, Client, KeyActor, NodeBuilder,
@@ -34,7 +37,7 @@ pub(crate) struct Shop {
 impl Shop {
     pub(crate) fn new(store: Store, bug: Option<Bug>) -> Self {
         let source = store.clone();
-        let prices = Cache::builder("prices").loader(move |product: usize, _| {
+        let prices = Cache::builder("prices").ttl(Duration::from_secs(600)).loader(move |product: usize, _| {
             let store = source.clone();
             async move { store.get(&format!("price/{product}")).await }
         });
@@ -55,10 +58,11 @@ impl Shop {
             self.prices.invalidate(&product).await?;
             self.store.put_if(&key, row.version, &price).await?;
         } else {
-            let committed = self.store.put_if(&key, row.version, &price).await;
-            // Even a failed write may have been committed.
-            self.prices.invalidate(&product).await?;
-            committed?;
+            let store = self.store.clone();
+            let write = async move { store.put_if(&key, row.version, &price).await };
+            let written = self.prices.invalidate_after(&[product], write).await?;
+            written.write?;
+            written.invalidation?;
         }
         Ok(price)
     }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use super::{
-    codec::{Value, erase},
+    codec::{Value, downcast_ref, erase},
     handle::Cache,
     key::{self, KeyId},
-    settings::{Cacheable, LoadContext, Loader, Loaders, Settings},
+    settings::{Cacheable, LoadContext, Loader, Loaders, Settings, Weigher},
 };
 use crate::{app::encoding::value, provider::BoxError};
 
@@ -18,6 +18,7 @@ use crate::{app::encoding::value, provider::BoxError};
 pub struct CacheBuilder<K, V> {
     settings: Settings,
     batch: AssertUnwindSafe<Option<Loader>>,
+    weigher: AssertUnwindSafe<Option<Weigher>>,
     types: PhantomData<fn(K) -> V>,
 }
 
@@ -36,7 +37,7 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
             load_timeout: None,
             max_bytes: 64 << 20,
         };
-        CacheBuilder { settings, batch: AssertUnwindSafe(None), types: PhantomData }
+        CacheBuilder { settings, batch: AssertUnwindSafe(None), weigher: AssertUnwindSafe(None), types: PhantomData }
     }
 }
 
@@ -96,10 +97,17 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
         self
     }
 
-    /// Sets the capacity on each node; default 64 MiB. An entry counts with its encoded key and value, the size of `V`
-    /// and 128 bytes. A value that does not fit is returned, but not kept.
+    /// Sets the capacity on each node; default 64 MiB. An entry counts with an estimate of its value's memory, its encoded key and
+    /// 256 bytes. A value that does not fit is returned and logged, but not kept.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         self.settings.max_bytes = bytes;
+        self
+    }
+
+    /// Sets the function that returns the memory of a value in bytes, in place of the estimate. Its second argument is the size of
+    /// the encoded value. Use it if serde does not see all that a value holds, or if values share their data.
+    pub fn weigher(mut self, weigh: impl Fn(&V, usize) -> usize + Send + Sync + 'static) -> Self {
+        self.weigher.0 = Some(Arc::new(move |value, encoded_bytes| weigh(downcast_ref::<V>(value), encoded_bytes)));
         self
     }
 
@@ -144,6 +152,7 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
         let loaders = Loaders {
             single: Arc::new(loader),
             batch: self.batch.0,
+            weigher: self.weigher.0,
             understands: key::is_understood::<K>,
             is_stable: key::is_stable::<K>,
         };

@@ -7,6 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::app::encoding::{
     fields::Fields,
+    size,
     value::{self, Format},
 };
 
@@ -18,8 +19,8 @@ pub(super) type Value = Arc<dyn Any + Send + Sync>;
 /// All that depends on the type of the values.
 #[derive(Clone, Copy)]
 pub(super) struct ValueCodec {
-    /// The size of the type, without what it points to.
-    pub(super) size_bytes: usize,
+    /// Estimates the memory of a value.
+    pub(super) decoded_bytes: fn(&Value) -> usize,
     /// Encodes a value in the first format that carries it.
     pub(super) encode: fn(&Value) -> Result<Bytes, String>,
     pub(super) encode_in: fn(Format, &Value) -> Result<Bytes, String>,
@@ -30,7 +31,7 @@ pub(super) struct ValueCodec {
 impl ValueCodec {
     pub(super) fn of<V: Serialize + DeserializeOwned + Send + Sync + 'static>() -> Self {
         Self {
-            size_bytes: size_of::<V>(),
+            decoded_bytes: |value| size::decoded_bytes(downcast_ref::<V>(value)),
             encode: |value| value::encode(downcast_ref::<V>(value)),
             encode_in: |format, value| format.encode(downcast_ref::<V>(value)),
             decode: |bytes| value::decode::<V>(bytes).map(erase),
@@ -47,6 +48,6 @@ pub(super) fn downcast<V: Any + Send + Sync>(value: Value) -> Arc<V> {
     value.downcast().expect(ONE_TYPE)
 }
 
-fn downcast_ref<V: Any>(value: &Value) -> &V {
+pub(super) fn downcast_ref<V: Any>(value: &Value) -> &V {
     value.downcast_ref().expect(ONE_TYPE)
 }

@@ -23,7 +23,8 @@ pub(super) struct Entry {
     pub(super) ttl: Duration,
     /// Whether the loader has set the `ttl`.
     pub(super) has_own_ttl: bool,
-    pub(super) encoded_bytes: u32,
+    /// The memory of `value` and `original`.
+    pub(super) value_bytes: u64,
     /// What a peer has sent, if this node's type lacks some of it.
     pub(super) original: Option<Arc<Encoded>>,
     /// Added by the first read that wants a newer value.
@@ -41,7 +42,7 @@ pub(super) struct Encoded {
 }
 
 impl Entry {
-    /// Creates an entry of age zero. An absence is `encoded` as nothing.
+    /// Creates an entry of age zero that is not weighed yet. An absence is `encoded` as nothing.
     pub(super) fn new(value: Option<Value>, encoded: &[u8], own_ttl: Option<Duration>, default_ttl: Duration) -> Self {
         Self {
             value,
@@ -50,7 +51,7 @@ impl Entry {
             age_when_received: Duration::ZERO,
             ttl: own_ttl.unwrap_or(default_ttl),
             has_own_ttl: own_ttl.is_some(),
-            encoded_bytes: encoded.len() as u32,
+            value_bytes: 0,
             original: None,
             reload: None,
             is_fallback: false,
@@ -63,6 +64,11 @@ impl Entry {
 
     pub(super) fn is_fresh(&self, now: Instant) -> bool {
         self.age(now) < self.ttl
+    }
+
+    /// Returns when the entry will have been expired for `grace`, unless that is never.
+    pub(super) fn useless_from(&self, grace: Duration) -> Option<Instant> {
+        self.received.checked_add(self.ttl.checked_add(grace)?.saturating_sub(self.age_when_received))
     }
 
     pub(super) fn into_fallback(self) -> Self {

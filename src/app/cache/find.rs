@@ -133,7 +133,7 @@ impl Local {
         {
             return loaded;
         }
-        let load = async { self.load(get, batch).await.inspect(|entry| ticket.insert(entry)) };
+        let load = async { self.load(get, batch).await.inspect(|entry| self.insert(ticket, entry)) };
         let entry = self.flights.join_running(&(ticket.serial, Stage::Load), load.boxed()).await?;
         self.replicate(&get.id, self.neighbour_timeout()).await;
         Ok(entry)

@@ -3,6 +3,7 @@
 use std::{any::type_name, fmt, marker::PhantomData, sync::Arc};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::{
     codec::{ValueCodec, downcast},
@@ -10,6 +11,7 @@ use super::{
     key::{ALL_KEYS, KeyId},
     settings::{Cacheable, Loaders, Settings},
     untyped::{KeyList, UntypedCache},
+    write::Written,
 };
 use crate::{
     app::{encoding::value, services::Service},
@@ -87,7 +89,7 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     /// Removes `key` from all nodes. After this returns `Ok`, no `get` at a live member returns a value or an absence
     /// whose load began before the call. It waits for every live member, so a crash delays it until it is detected.
     ///
-    /// The invalidation continues if the future is dropped.
+    /// The invalidation continues if the future is dropped. For a change that this process makes, use [`Cache::invalidate_after`].
     ///
     /// # Errors
     /// See [`CacheError`].
@@ -102,6 +104,39 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), CacheError> {
         let ids = self.untyped.ids(&keys)?;
         self.untyped.invalidate(ids).await
+    }
+
+    /// Runs `write`, and then invalidates `keys`, whatever its outcome: a commit whose reply was lost has changed the data too.
+    ///
+    /// Both run to their end in a task of their own, even if this future is dropped, and a [shutdown](crate::Node::shutdown) waits
+    /// for them for up to 10 s. Only a [`ttl`](crate::CacheBuilder::ttl) covers a crash in between, or a commit that takes effect
+    /// after `write` has returned.
+    ///
+    /// ```no_run
+    /// # async fn rename(id: u64, name: String) -> std::io::Result<()> { Ok(()) }
+    /// # async fn run(names: datad_gossip::Cache<u64, String>) -> anyhow::Result<()> {
+    /// let written = names.invalidate_after(&[7], rename(7, "Ada".to_owned())).await?;
+    /// written.write?;
+    /// written.invalidation?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// A key cannot be used, or the cache has no running node. `write` has not started then, unless the runtime is shutting down.
+    ///
+    /// # Panics
+    /// `write` panics. The keys are invalidated first.
+    pub async fn invalidate_after<T: Send + 'static>(
+        &self,
+        keys: &[K],
+        write: impl Future<Output = T> + Send + 'static,
+    ) -> Result<Written<T>, CacheError> {
+        let ids = self.untyped.ids(&keys)?;
+        let (sender, output) = oneshot::channel();
+        let write = async move { drop(sender.send(write.await)) };
+        let invalidation = self.untyped.invalidate_after(ids, Box::pin(write))?.await;
+        let write = output.await.map_err(|_| CacheError::NotRunning(self.untyped.settings().name.clone()))?;
+        Ok(Written { write, invalidation })
     }
 
     /// Like [`Cache::invalidate`], for every key.

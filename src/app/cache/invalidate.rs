@@ -9,10 +9,10 @@
 //! round an old value can only be in transit, and the second one discards those. A round counts only if all members
 //! agree on who takes part, so each of them knows who was skipped.
 //!
-//! **An invalidation takes two rounds**, or a node could copy the old value back. Members count invalidations instead
-//! of recording them, so one that missed any has to empty its cache.
+//! **An invalidation takes two rounds**, or a node could copy the old value back. A member that was skipped
+//! [catches up](super::lease) when it returns.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -23,19 +23,18 @@ use super::{
     error::CacheError,
     key::ALL_KEYS,
     local::Local,
-    messages::{CALL_BYTES_MAX, Invalidate, Round, into_calls},
+    messages::{CALL_BYTES_MAX, Caller, Invalidate, Round, into_calls},
+    store::Block,
 };
 use crate::{
     app::services::Retry,
     core::{
         membership::MemberState,
-        services::{Group, Participant},
+        services::{Group, Invalidated, Participant},
     },
     key::Key,
     world::Step,
 };
-
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Local {
     pub(super) async fn invalidate(self: Arc<Self>, ids: Vec<Bytes>) -> Result<(), CacheError> {
@@ -48,7 +47,7 @@ impl Local {
             let mut awaited = "the members".to_owned();
             timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))?
         };
-        self.detached(Box::pin(work)).await
+        self.detached(Box::pin(self.delaying_shutdown(work))).await
     }
 
     /// Repeats both rounds until they succeed with one group. `awaited` describes the last obstacle.
@@ -82,10 +81,9 @@ impl Local {
         }
 
         for round in [Round::Block, Round::Unblock] {
-            let replies = join_all(
-                group.participants.iter().map(|member| self.run_round(member, ids, nonce, round, group.digest)),
-            )
-            .await;
+            let replies =
+                join_all(group.participants.iter().map(|member| self.run_round(member, ids, nonce, round, group)))
+                    .await;
             if let Some((member, _)) = group.participants.iter().zip(replies).find(|(_, is_confirmed)| !is_confirmed) {
                 return Err(format!("{} to confirm the invalidation", member.node));
             }
@@ -93,12 +91,15 @@ impl Local {
         Ok(())
     }
 
-    async fn run_round(&self, member: &Participant, ids: &[Bytes], nonce: u64, round: Round, group: u64) -> bool {
+    async fn run_round(&self, member: &Participant, ids: &[Bytes], nonce: u64, round: Round, group: &Group) -> bool {
         let limit = self.shared().context.config.request_patience / 2;
         let is_upgraded = self.is_upgraded(member);
         let lists = into_calls(ids.iter().cloned(), |id| if is_upgraded { id.len() + 4 } else { CALL_BYTES_MAX });
+        let me = group.view.me();
+        let caller = &Caller { node: me.clone(), incarnation: group.on(me).map(|me| me.incarnation) };
         let replies = lists.into_iter().map(|mut more| async move {
-            let call = Invalidate { id: more.swap_remove(0), more, nonce, round, group };
+            let id = more.swap_remove(0);
+            let call = Invalidate { id, more, nonce, round, group: group.digest, caller: Some(caller.clone()) };
             self.call(member, &call.id, &call, limit).await
         });
         join_all(replies).await.iter().all(|reply| *reply == Some(true))
@@ -106,9 +107,7 @@ impl Local {
 
     fn warn_if_alone(&self, group: &Group) {
         let Some(reason) = self.shared().lifecycle.why_not_joined(&group.view) else { return };
-        let mut warned = self.warned_alone.lock().expect("no panic under this lock");
-        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned = Some(Instant::now());
+        if self.warnings.alone.admit(self.shared().context.uptime()).is_some() {
             tracing::warn!(cache = self.settings.name, reason, "an invalidation has reached no other node");
         }
     }
@@ -117,15 +116,18 @@ impl Local {
         let (group, mut standing) = self.renew();
         let keeps_promises = standing.promises.keys().all(|peer| group.participants.contains(peer));
         let mut counts = call.group == group.digest && keeps_promises;
-        let ids = call.more.into_iter().chain([call.id]);
+        let mut ids = call.more;
+        ids.push(call.id);
         match call.round {
             Round::Block => {
                 let until = Instant::now() + self.shared().context.config.request_patience;
-                for id in ids {
-                    self.store.block(id, call.nonce, until);
+                let block = Block { until, caller: call.caller };
+                for id in &ids {
+                    self.store.block(id.clone(), call.nonce, block.clone());
                 }
                 if counts {
-                    standing.coherence.apply(&group.participants);
+                    let invalidated = if ids == [ALL_KEYS] { Invalidated::All } else { Invalidated::Keys(ids) };
+                    standing.coherence.apply(&invalidated);
                 }
             }
             Round::Unblock => {
@@ -135,5 +137,23 @@ impl Local {
             }
         }
         counts
+    }
+
+    /// Ends the blocks of invalidations whose callers have died or given up.
+    pub(super) fn end_abandoned_blocks(&self) {
+        let now = Instant::now();
+        self.store.end_blocks(|block| now >= block.until || block.caller.as_ref().is_some_and(|it| self.is_gone(it)));
+    }
+
+    fn is_gone(&self, caller: &Caller) -> bool {
+        let shared = self.shared();
+        let view = shared.lookup.view.load();
+        match (caller.incarnation, view.member(&caller.node)) {
+            (Some(incarnation), Some(member)) => member.incarnation != incarnation || !member.state.is_alive(),
+            (Some(_), None) => true,
+            (None, _) => {
+                caller.node != *view.me() && !view.is_alive(&caller.node) && !shared.peers.is_connected(&caller.node)
+            }
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Keeps a node from serving values whose invalidation it may have missed.
 //!
 //! An invalidation skips members that are considered dead. So a node holds back its values when a member appears, and
-//! after a pause of its own process, until it has [compared numbers](crate::core::services::Coherence) with the others.
+//! after a pause of its own process, until it has [compared numbers](crate::core::services::Coherence) with the others,
+//! and has dropped the keys that it has missed.
 //! A hit checks the view and the clock itself, because it may run before any background task has noticed either.
 //!
 //! With etcd, a node whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
@@ -18,13 +19,13 @@ use tracing::info;
 
 use super::{
     local::{Lease, Local, Standing},
-    messages::Compare,
+    messages::{Compare, Missed},
 };
 use crate::{
     app::services::Retry,
     core::{
         membership::MemberState,
-        services::{Group, Participant},
+        services::{Group, Invalidated, Participant, Replay},
     },
     key::Key,
 };
@@ -84,8 +85,8 @@ impl Local {
             .coherence
             .observe(peers, |peer| view.member(&peer.node).is_some_and(|it| it.incarnation == peer.incarnation));
         // A joining member has not completed any invalidation without the others.
-        let is_verified =
-            standing.coherence.unverified().0.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
+        let is_verified = !standing.coherence.is_behind()
+            && standing.coherence.unverified().0.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
         let is_granted =
             is_verified && now < until && group.on(view.me()).is_some() && !group.is(view.me(), MemberState::Joining);
         standing.in_doubt_since = (!is_granted).then(|| standing.in_doubt_since.unwrap_or(now));
@@ -97,13 +98,13 @@ impl Local {
     pub(super) async fn keep_lease(&self) {
         loop {
             drop(self.renew());
-            self.store.expire_blocks(Instant::now());
+            self.end_abandoned_blocks();
             tokio::time::sleep(self.shared().context.config.profile.gossip_interval).await;
         }
     }
 
     /// Compares numbers with each unverified peer, for as long as the node runs.
-    pub(super) async fn verify_peers(&self) {
+    pub(super) async fn verify_peers(self: &Arc<Self>) {
         let mut views = self.shared().lookup.view.subscribe();
         loop {
             if self.renew().1.is_unregistered {
@@ -117,7 +118,7 @@ impl Local {
     }
 
     /// Asks all peers for their promise. Without a peer, nobody would notice that another node has registered.
-    async fn confirm_group(&self) {
+    async fn confirm_group(self: &Arc<Self>) {
         let group = self.group();
         let promise = self.shared().context.config.profile.idle_timeout;
         let until = Instant::now() + promise;
@@ -128,7 +129,7 @@ impl Local {
         }
     }
 
-    async fn verify(&self, peer: &Participant, promise: Option<Duration>) -> Option<()> {
+    async fn verify(self: &Arc<Self>, peer: &Participant, promise: Option<Duration>) -> Option<()> {
         let (compare, epoch) = {
             let (group, standing) = self.renew();
             let from = group.on(group.view.me())?.clone();
@@ -136,29 +137,71 @@ impl Local {
             (Compare { from, missed, promise, group: group.digest }, standing.coherence.unverified().1)
         };
         let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;
-        let (_, mut standing) = self.renew();
-        self.learn(&mut standing, peer, missed);
-        standing.coherence.verified(peer, epoch);
+        self.catch_up(peer, missed).await;
+        self.renew().1.coherence.verified(peer, epoch);
         Some(())
     }
 
     pub(super) async fn on_compare(self: Arc<Self>, _: Key, compare: Compare) -> Option<u64> {
-        let (group, mut standing) = self.renew();
-        (compare.group == group.digest).then(|| {
+        let missed = {
+            let (group, mut standing) = self.renew();
+            if compare.group != group.digest {
+                return None;
+            }
             if let Some(until) = compare.promise.and_then(|promise| Instant::now().checked_add(promise)) {
                 standing.promises.insert(compare.from.clone(), until);
             }
-            self.learn(&mut standing, &compare.from, compare.missed);
             standing.coherence.missed_by(&compare.from)
-        })
+        };
+        self.catch_up(&compare.from, compare.missed).await;
+        Some(missed)
     }
 
-    fn learn(&self, standing: &mut Standing, peer: &Participant, missed: u64) {
-        if standing.coherence.learn(peer, missed) {
-            if self.store.usage().entries > 0 {
-                info!(cache = self.settings.name, peer = %peer.node, "missed an invalidation; emptying the cache");
-            }
-            self.store.clear();
+    /// Drops what this node has missed, if `peer` has reported a new number. It has no lease until then, even if the caller is cancelled.
+    async fn catch_up(self: &Arc<Self>, peer: &Participant, missed: u64) {
+        let Some(learned) = self.renew().1.coherence.reported(peer, missed) else { return };
+        drop(self.renew());
+        let local = self.clone();
+        let peer = peer.clone();
+        let replay = async move {
+            let replay = local.fetch_replay(&peer, learned).await.filter(|replay| replay.up_to >= missed);
+            local.replay(&peer, &replay.unwrap_or(Replay { up_to: missed, keys: Invalidated::All }));
+            drop(local.renew());
+            Ok(())
+        };
+        let _ = self.detached(Box::pin(replay)).await;
+    }
+
+    async fn fetch_replay(&self, peer: &Participant, learned: u64) -> Option<Replay> {
+        if !self.has_logs(peer) {
+            return None;
         }
+        let group = self.group();
+        let call = Missed { from: group.on(group.view.me())?.clone(), of: peer.clone(), learned };
+        self.call(peer, &[], &call, self.shared().context.config.profile.idle_timeout * DOUBT_TIMEOUTS).await?
+    }
+
+    pub(super) async fn on_missed(self: Arc<Self>, _: Key, call: Missed) -> Option<Replay> {
+        let (group, standing) = self.renew();
+        let is_meant = group.on(group.view.me()) == Some(&call.of);
+        is_meant.then(|| standing.coherence.replay_for(&call.from, call.learned))
+    }
+
+    fn replay(&self, peer: &Participant, replay: &Replay) {
+        let (_, mut standing) = self.renew();
+        if !standing.coherence.learn(peer, replay) {
+            return;
+        }
+        let cache = &self.settings.name;
+        match &replay.keys {
+            _ if self.store.usage().entries == 0 => {}
+            Invalidated::Keys(keys) => {
+                info!(cache, peer = %peer.node, keys = keys.len(), "dropping the keys of missed invalidations")
+            }
+            Invalidated::All => info!(cache, peer = %peer.node, "missed an invalidation; emptying the cache"),
+        }
+        self.store.remove(&replay.keys);
+        // That peer has finished or repeated its invalidations without this node.
+        self.store.end_blocks(|block| block.caller.as_ref().is_some_and(|caller| caller.node == peer.node));
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures::FutureExt;
 use tokio::time::timeout;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{
     codec::Value,
@@ -52,11 +52,16 @@ impl Local {
         let encoded = value.as_ref().map(self.codec.encode).transpose();
         let encoded = encoded.map_err(|error| self.failure(format!("the value cannot be encoded: {error}")))?;
         let default_ttl = self.settings.ttl_of(value.as_ref());
-        Ok(Entry::new(value, &encoded.unwrap_or_default(), own_ttl, default_ttl))
+        let encoded = encoded.unwrap_or_default();
+        Ok(self.weighed(Entry::new(value, &encoded, own_ttl, default_ttl), encoded.len()))
     }
 
+    /// Logs a failure, which no caller sees if it hits a refresh, or if another node or a stale value stands in.
     fn failure(&self, reason: String) -> CacheError {
-        debug!(cache = self.settings.name, reason, "a loader failed");
+        match self.warnings.load_failed.admit(self.shared().context.uptime()) {
+            Some(times) => warn!(cache = self.settings.name, reason, times, "a load or a refresh has failed"),
+            None => debug!(cache = self.settings.name, reason, "a load or a refresh has failed"),
+        }
         CacheError::Loader { node: self.shared().context.name.clone(), reason }
     }
 }

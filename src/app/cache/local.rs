@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -16,15 +17,15 @@ use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{
-    codec::ValueCodec,
+    codec::{Value, ValueCodec},
     entry::Entry,
     error::CacheError,
     settings::{Loaders, Settings},
     slots::Slots,
-    store::Store,
+    store::{Store, Ticket},
 };
 use crate::{
     app::services::{
@@ -39,8 +40,12 @@ use crate::{
     },
     key::Key,
     runtime::Shared,
-    util::single_flight::SingleFlight,
+    util::{log_throttle::LogThrottle, single_flight::SingleFlight},
 };
+
+/// The log of the keys that absent members have missed takes an eighth of `max_bytes`, within these bounds. A replay is one reply.
+const LOG_BYTES_MIN: u64 = 256 << 10;
+const LOG_BYTES_MAX: u64 = 8 << 20;
 
 pub(super) type Loaded = Result<Entry, CacheError>;
 
@@ -52,8 +57,7 @@ pub(super) struct Local {
     pub(super) slots: Slots,
     pub(super) retries: Retries,
     pub(super) counts: Counts,
-    /// When this node has last warned that it invalidates alone.
-    pub(super) warned_alone: Mutex<Option<Instant>>,
+    pub(super) warnings: Warnings,
     id: ServiceId,
     pub(super) store: Store,
     /// The misses in progress, by the serial of their ticket.
@@ -71,6 +75,14 @@ pub(super) struct Counts {
     pub(super) stale_reads: AtomicU64,
     pub(super) loads: AtomicU64,
     pub(super) load_errors: AtomicU64,
+}
+
+#[derive(Default)]
+pub(super) struct Warnings {
+    pub(super) alone: LogThrottle,
+    pub(super) load_failed: LogThrottle,
+    pub(super) not_invalidated: LogThrottle,
+    too_large: LogThrottle,
 }
 
 /// The state of [failovers](super::failover).
@@ -122,7 +134,7 @@ pub(super) struct Standing {
 impl Local {
     pub(super) fn new(home: Home, settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
         let standing = Standing {
-            coherence: Coherence::default(),
+            coherence: Coherence::new((settings.max_bytes / 8).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as usize),
             checked: Instant::now(),
             in_doubt_since: None,
             is_unregistered: false,
@@ -130,7 +142,7 @@ impl Local {
             promises: BTreeMap::new(),
         };
         Self {
-            store: Store::new(settings.max_bytes, codec.size_bytes, home.shared.context.rng().random()),
+            store: Store::new(settings.max_bytes, settings.stale_if_error, home.shared.context.rng().random()),
             group: CurrentGroup::new(&home.shared, settings.id()),
             flights: SingleFlight::default(),
             lease: ArcSwapOption::empty(),
@@ -145,7 +157,7 @@ impl Local {
                 hangs: watch::Sender::default(),
             },
             counts: Counts::default(),
-            warned_alone: Mutex::default(),
+            warnings: Warnings::default(),
             id: settings.id(),
             home,
             settings,
@@ -186,6 +198,43 @@ impl Local {
     /// Returns whether `peer` has a later release than 0.4.0.
     pub(super) fn is_upgraded(&self, peer: &Participant) -> bool {
         self.shared().lookup.view.load().supports(&peer.node, Capability::BATCHES)
+    }
+
+    /// Returns whether `peer` has a later release than 0.5.0.
+    pub(super) fn has_logs(&self, peer: &Participant) -> bool {
+        let view = self.shared().lookup.view.load();
+        view.supports(view.me(), Capability::KEY_LOGS) && view.supports(&peer.node, Capability::KEY_LOGS)
+    }
+
+    /// Adds the weight to a new entry.
+    pub(super) fn weighed(&self, entry: Entry, encoded_bytes: usize) -> Entry {
+        let decoded_bytes = entry.value.as_ref().map_or(0, |value| self.weigh(value, encoded_bytes));
+        let original_bytes = if entry.original.is_some() { encoded_bytes } else { 0 };
+        Entry { value_bytes: decoded_bytes.saturating_add(original_bytes) as u64, ..entry }
+    }
+
+    /// Stores `entry` with `ticket`, and logs if it can never be kept.
+    pub(super) fn insert(&self, ticket: &Ticket<'_>, entry: &Entry) {
+        ticket.insert(entry);
+        let bytes = ticket.weight_of(entry);
+        let max_bytes = self.settings.max_bytes;
+        // A capacity of 0 turns the cache into a single flight on purpose.
+        if bytes > max_bytes
+            && max_bytes > 0
+            && let Some(times) = self.warnings.too_large.admit(self.shared().context.uptime())
+        {
+            warn!(
+                cache = self.settings.name,
+                bytes, max_bytes, times, "a value is too large to be cached, so each read loads it; increase max_bytes"
+            );
+        }
+    }
+
+    fn weigh(&self, value: &Value, encoded_bytes: usize) -> usize {
+        let weigher = self.loaders.weigher.as_ref();
+        // The panic hook reports a weigher that panics.
+        let weighed = weigher.and_then(|weigh| catch_unwind(AssertUnwindSafe(|| weigh(value, encoded_bytes))).ok());
+        weighed.unwrap_or_else(|| (self.codec.decoded_bytes)(value))
     }
 
     pub(super) fn task_id(&self, id: &[u8]) -> TaskId {

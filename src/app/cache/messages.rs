@@ -7,12 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     app::{encoding::fields::Fields, services::calls::Call},
-    core::services::Participant,
+    core::services::{Participant, Replay},
     key::NodeName,
 };
 
 /// The most bytes of keys in one call, with their envelopes. A relayed call may have 256 KiB.
 pub(super) const CALL_BYTES_MAX: usize = 200 << 10;
+/// The size of a [`Found`] beside its value, fields or error.
+const ENVELOPE_BYTES: usize = 160;
 
 /// Asks a node for a fresh value, which it loads if necessary.
 #[derive(Clone, Serialize, Deserialize)]
@@ -89,6 +91,20 @@ pub(super) struct Replicate {
     pub(super) from: NodeName,
 }
 
+/// Like [`Replicate`], for the values that the receiver lacks. The reply says whether it has copied them.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReplicateMany {
+    pub(super) ids: Vec<Bytes>,
+    pub(super) from: NodeName,
+}
+
+/// Like [`Peek`]. The reply has the first values that fit, or is `None` while the groups differ.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PeekMany {
+    pub(super) ids: Vec<Bytes>,
+    pub(super) group: u64,
+}
+
 /// One round of an invalidation. The reply says whether it counts.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Invalidate {
@@ -100,6 +116,17 @@ pub(super) struct Invalidate {
     pub(super) nonce: u64,
     pub(super) round: Round,
     pub(super) group: u64,
+    /// Release 0.5.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) caller: Option<Caller>,
+}
+
+/// The node that runs an invalidation.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Caller {
+    pub(super) node: NodeName,
+    /// `None` for an observer, which is no participant.
+    pub(super) incarnation: Option<u64>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -120,6 +147,28 @@ pub(super) struct Compare {
     pub(super) group: u64,
 }
 
+/// Asks `of` for the keys that `from` has missed after the number `learned`. The reply is `None` if `of` has restarted.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Missed {
+    pub(super) from: Participant,
+    pub(super) of: Participant,
+    pub(super) learned: u64,
+}
+
+impl Found {
+    /// Returns an upper bound of its encoded size.
+    pub(super) fn size_bytes(&self) -> usize {
+        let content = match self {
+            Self::Entry { value: Some(value), details: Some(details), .. } => {
+                value.len() + details.fields.as_ref().map_or(0, Fields::size_bytes)
+            }
+            Self::Failed { reason, .. } => reason.len(),
+            _ => 0,
+        };
+        content + ENVELOPE_BYTES
+    }
+}
+
 impl Call for Get {
     type Reply = Found;
     const METHOD: &'static str = "get";
@@ -138,6 +187,21 @@ impl Call for Peek {
 impl Call for Replicate {
     type Reply = ();
     const METHOD: &'static str = "replicate";
+}
+
+impl Call for ReplicateMany {
+    type Reply = bool;
+    const METHOD: &'static str = "replicate-many";
+}
+
+impl Call for PeekMany {
+    type Reply = Option<Vec<Found>>;
+    const METHOD: &'static str = "peek-many";
+}
+
+impl Call for Missed {
+    type Reply = Option<Replay>;
+    const METHOD: &'static str = "missed";
 }
 
 impl Call for Invalidate {
@@ -170,14 +234,25 @@ pub(super) fn into_calls<T>(items: impl IntoIterator<Item = T>, size: impl Fn(&T
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::services::calls::encode;
+    use crate::{app::services::calls::encode, core::services::Invalidated};
 
     #[test]
     fn the_wire_form_is_pinned() {
         let id = || Bytes::from("k");
         let node = || NodeName::new("n").unwrap();
         let from = Participant { node: node(), incarnation: 1, version: 2 };
-        let pinned: [(Bytes, &[u8]); 10] = [
+        let pinned: [(Bytes, &[u8]); 15] = [
+            (encode(&ReplicateMany { ids: vec![id()], from: node() }), b"\xa2cids\x81Akdfroman"),
+            (encode(&PeekMany { ids: vec![id()], group: 1 }), b"\xa2cids\x81Akegroup\x01"),
+            (encode(&Caller { node: node(), incarnation: Some(1) }), b"\xa2dnodeankincarnation\x01"),
+            (
+                encode(&Missed { from: from.clone(), of: from.clone(), learned: 3 }),
+                b"\xa3dfrom\xa3dnodeankincarnation\x01gversion\x02bof\xa3dnodeankincarnation\x01gversion\x02glearned\x03",
+            ),
+            (
+                encode(&(Replay { up_to: 1, keys: Invalidated::Keys(vec![id()]) }, Invalidated::All)),
+                b"\x82\xa2eup_to\x01dkeys\xa1dKeys\x81AkcAll",
+            ),
             (
                 encode(&GetMany(vec![Get { id: id(), key: id(), purpose: Some(Purpose::Retry) }])),
                 b"\x81\xa3bidAkckeyAkgpurposeeRetry",
@@ -196,7 +271,7 @@ mod tests {
                 b"\xa1eEntry\xa3evalue\xf6cage\xa2dsecs\x01enanos\x02egroup\x03",
             ),
             (
-                encode(&Invalidate { id: id(), more: Vec::new(), nonce: 1, round: Round::Block, group: 2 }),
+                encode(&Invalidate { id: id(), more: Vec::new(), nonce: 1, round: Round::Block, group: 2, caller: None }),
                 b"\xa4bidAkenonce\x01eroundeBlockegroup\x02",
             ),
             (

@@ -12,7 +12,7 @@
 //! | `handle`, `builder`, `settings`, `error` | the public API |
 //! | `untyped`, `codec` | hide the types of keys and values from all that follows |
 //! | `messages` | the calls between nodes |
-//! | `store` | one node's values, and who may add to them |
+//! | `store`, `entries`, `expiry` | one node's values, and who may add to them |
 //! | `local` | a cache on a running node |
 //! | `key`, `entry` | how keys and values are held |
 //! | `read` | what a reader gets, and how long it waits |
@@ -21,16 +21,19 @@
 //! | `load`, `slots` | runs the loaders, within their limit |
 //! | `failover` | repeats a failed load at other nodes |
 //! | `transfer` | values between nodes whose types may differ |
-//! | `replicate` | copies to a key's owners |
+//! | `replicate`, `repair` | copies to a key's owners: after a load, and when the owners change |
 //! | `invalidate` | the two rounds of an invalidation |
-//! | `lease` | whether this node may have missed one |
+//! | `write` | an invalidation that follows the application's write |
+//! | `lease` | whether this node may have missed one, and the replay of those that it has |
 //! | `service` | registers a cache with a node |
 
 mod batch;
 mod builder;
 mod codec;
+mod entries;
 mod entry;
 mod error;
+mod expiry;
 mod failover;
 mod find;
 mod handle;
@@ -41,6 +44,7 @@ mod load;
 mod local;
 mod messages;
 mod read;
+mod repair;
 mod replicate;
 mod service;
 mod settings;
@@ -48,11 +52,13 @@ mod slots;
 mod store;
 mod transfer;
 mod untyped;
+mod write;
 
 pub use self::{
     builder::CacheBuilder,
     error::CacheError,
     handle::Cache,
     settings::{Cacheable, LoadContext},
+    write::Written,
 };
 pub use crate::core::services::CacheUsage;

@@ -27,21 +27,17 @@ use super::{
     transfer::Arrival,
 };
 use crate::{
-    app::{
-        encoding::{fields::Fields, value},
-        services::deadlock,
-    },
+    app::{encoding::value, services::deadlock},
     core::services::{Reload, ReloadStep},
     key::Key,
 };
-
-/// The size of a [`Found`] beside its value, fields or error.
-const ENVELOPE_BYTES: usize = 160;
 
 type ReadResult = Result<Option<Value>, CacheError>;
 
 enum Plan {
     Serve(Entry),
+    /// Serve the entry, and reload it in the background.
+    Refresh(Entry, Arc<Mutex<Reload>>),
     Find(Search),
 }
 
@@ -110,6 +106,10 @@ impl Local {
     async fn read(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Loaded {
         match self.plan(get, role, has_lease) {
             Plan::Serve(entry) => Ok(entry),
+            Plan::Refresh(entry, reload) => {
+                drop(self.spawn_search(self.refresh_of(get), Role::Caller, Some(reload)));
+                Ok(entry)
+            }
             Plan::Find(Search { stale_after: None, .. }) => self.find(get, role, None).await,
             Plan::Find(Search { stale_after, reload }) => {
                 self.wait(get, stale_after, self.spawn_search(get.clone(), role, reload)).boxed().await
@@ -117,7 +117,7 @@ impl Local {
         }
     }
 
-    /// Starts the reads of `gets` as one batch.
+    /// Starts the reads of `gets` as one batch. Their refreshes form another one, so that no reader waits for them.
     fn read_many<'a>(
         self: &'a Arc<Self>,
         gets: impl IntoIterator<Item = &'a Get>,
@@ -126,10 +126,24 @@ impl Local {
     ) -> Vec<BoxFuture<'a, Loaded>> {
         let mut reads = Vec::new();
         let mut searches = Vec::new();
+        let mut refreshes = Vec::new();
         let batch = Arc::new(Batch::new());
+        let refresh_batch = Arc::new(Batch::new());
         for get in gets {
             match self.plan(get, role, has_lease) {
                 Plan::Serve(entry) => reads.push(ready(Ok(entry)).boxed()),
+                Plan::Refresh(entry, reload) => {
+                    let (sender, _) = oneshot::channel();
+                    let batch = Some(refresh_batch.clone());
+                    refreshes.push(self.clone().search(
+                        self.refresh_of(get),
+                        Role::Caller,
+                        Some(reload),
+                        batch,
+                        sender,
+                    ));
+                    reads.push(ready(Ok(entry)).boxed());
+                }
                 Plan::Find(Search { stale_after, reload }) => {
                     let (sender, result) = oneshot::channel();
                     searches.push(self.clone().search(get.clone(), role, reload, Some(batch.clone()), sender));
@@ -137,8 +151,12 @@ impl Local {
                 }
             }
         }
-        let local = self.clone();
-        self.shared().context.spawn(async move { local.drive(&batch, join_all(searches)).await });
+        for (batch, searches) in [(batch, searches), (refresh_batch, refreshes)] {
+            if !searches.is_empty() {
+                let local = self.clone();
+                self.shared().context.spawn(async move { local.drive(&batch, join_all(searches)).await });
+            }
+        }
         reads
     }
 
@@ -157,8 +175,7 @@ impl Local {
             return Plan::Find(Search { stale_after: may_be_stale.then_some(stale_timeout), reload: None });
         };
         if is_hit {
-            self.refresh_if_due(get, &entry);
-            return Plan::Serve(entry);
+            return self.plan_hit(get, entry);
         }
         match self.begin_reload(get) {
             Some((ReloadStep::ServeOld, _)) => Plan::Serve(entry.into_fallback()),
@@ -170,14 +187,17 @@ impl Local {
         }
     }
 
-    fn refresh_if_due(self: &Arc<Self>, get: &Get, entry: &Entry) {
-        let max_age = self.settings.refresh_after;
-        if entry.age(Instant::now()) >= max_age
+    fn plan_hit(&self, get: &Get, entry: Entry) -> Plan {
+        if entry.age(Instant::now()) >= self.settings.refresh_after
             && let Some((ReloadStep::Start, reload)) = self.begin_reload(get)
         {
-            let refresh = Get { purpose: Some(Purpose::Refresh(max_age)), ..get.clone() };
-            drop(self.spawn_search(refresh, Role::Caller, Some(reload)));
+            return Plan::Refresh(entry, reload);
         }
+        Plan::Serve(entry)
+    }
+
+    fn refresh_of(&self, get: &Get) -> Get {
+        Get { purpose: Some(Purpose::Refresh(self.settings.refresh_after)), ..get.clone() }
     }
 
     fn may_reload(&self, entry: &Entry) -> bool {
@@ -253,7 +273,7 @@ impl Local {
         let mut bytes = 0;
         for (place, loaded) in places.into_iter().zip(join_all(self.read_many(&gets, Role::Leader, true)).await) {
             let found = (bytes <= value::BYTES_MAX).then(|| arrival.reply(loaded));
-            bytes += found.as_ref().map_or(0, size_bytes);
+            bytes += found.as_ref().map_or(0, Found::size_bytes);
             replies[place] = found.filter(|_| bytes <= value::BYTES_MAX);
         }
         replies
@@ -268,22 +288,11 @@ impl Local {
     }
 
     /// Returns `None` if this node may not serve peers.
-    async fn admit(&self, reads_details: bool) -> Option<Arrival> {
+    pub(super) async fn admit(&self, reads_details: bool) -> Option<Arrival> {
         let at = Instant::now();
         let has_lease = self.has_lease(at) || self.acquire_lease().boxed().await;
         has_lease.then(|| Arrival { at, group: self.group().digest, reads_details, codec: self.codec })
     }
-}
-
-fn size_bytes(found: &Found) -> usize {
-    let content = match found {
-        Found::Entry { value: Some(value), details: Some(details), .. } => {
-            value.len() + details.fields.as_ref().map_or(0, Fields::size_bytes)
-        }
-        Found::Failed { reason, .. } => reason.len(),
-        _ => 0,
-    };
-    content + ENVELOPE_BYTES
 }
 
 fn lock(reload: &Mutex<Reload>) -> MutexGuard<'_, Reload> {

@@ -63,7 +63,10 @@ impl Service for Registration {
         let handlers = serve(handlers, service, &self.link, Local::on_get_many);
         let handlers = serve(handlers, service, &self.link, Local::on_peek);
         let handlers = serve(handlers, service, &self.link, Local::on_replicate);
+        let handlers = serve(handlers, service, &self.link, Local::on_replicate_many);
+        let handlers = serve(handlers, service, &self.link, Local::on_peek_many);
         let handlers = serve(handlers, service, &self.link, Local::on_invalidate);
+        let handlers = serve(handlers, service, &self.link, Local::on_missed);
         serve(handlers, service, &self.link, Local::on_compare)
     }
 
@@ -80,7 +83,7 @@ impl Service for Registration {
         context.spawn(context.services.holders.track_future(async move { holder.keep_replicas().await }));
         context.spawn(async move {
             let _registered = self;
-            futures::future::join(local.keep_lease(), local.verify_peers()).await;
+            futures::future::join3(local.keep_lease(), local.verify_peers(), local.free_expired()).await;
         });
     }
 }

@@ -67,12 +67,16 @@ pub(super) type Loader = Arc<
     dyn Fn(Vec<Bytes>, LoadContext) -> BoxFuture<'static, Result<Vec<(Bytes, Option<Value>)>, BoxError>> + Send + Sync,
 >;
 
-/// All that depends on the type of the keys.
+/// Returns the memory of a value, given the size of its encoding.
+pub(super) type Weigher = Arc<dyn Fn(&Value, usize) -> usize + Send + Sync>;
+
+/// The application's functions, and all that depends on the type of the keys.
 #[derive(Clone)]
 pub(super) struct Loaders {
     /// Takes exactly one key.
     pub(super) single: Loader,
     pub(super) batch: Option<Loader>,
+    pub(super) weigher: Option<Weigher>,
     pub(super) understands: fn(&[u8]) -> bool,
     pub(super) is_stable: fn(&[u8]) -> bool,
 }

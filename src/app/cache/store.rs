@@ -7,58 +7,35 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
-use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use tokio::time::Instant;
 
-use super::{entry::Entry, key::ALL_KEYS};
-use crate::{
-    app::encoding::value,
-    core::services::{CacheUsage, Reload},
+use super::{
+    entries::{self, Entries},
+    entry::Entry,
+    key::ALL_KEYS,
+    messages::Caller,
 };
-
-/// The memory of an entry beside its key and value.
-const ENTRY_BYTES: usize = 128;
-/// Each shard has an equal part of the capacity, which has to hold the largest value.
-const SHARD_BYTES_MIN: u64 = 2 * value::BYTES_MAX as u64;
-const SHARDS_MAX: u64 = 64;
-
-#[derive(Clone)]
-struct ByBytes {
-    /// The size of the values' type.
-    value_bytes: usize,
-}
-
-impl Weighter<Bytes, Entry> for ByBytes {
-    fn weight(&self, id: &Bytes, entry: &Entry) -> u64 {
-        let copies = 1 + usize::from(entry.original.is_some());
-        (id.len() + copies * entry.encoded_bytes as usize + self.value_bytes + ENTRY_BYTES) as u64
-    }
-}
-
-/// Counts the entries that an insertion displaces.
-#[derive(Clone)]
-struct Displaced;
-
-impl Lifecycle<Bytes, Entry> for Displaced {
-    type RequestState = u64;
-
-    fn begin_request(&self) -> u64 {
-        0
-    }
-
-    fn on_evict(&self, count: &mut u64, _: Bytes, _: Entry) {
-        *count += 1;
-    }
-}
+use crate::core::services::{CacheUsage, Invalidated, Reload};
 
 pub(super) struct Store {
-    entries: quick_cache::sync::Cache<Bytes, Entry, ByBytes, FixedState, Displaced>,
+    entries: Entries,
     /// Locked for every change of `entries`, but not for reads.
     writers: Mutex<Writers>,
+    /// How long an expired entry may still be served.
+    grace: Duration,
+}
+
+/// An invalidation in progress.
+#[derive(Clone)]
+pub(super) struct Block {
+    /// When it is given up.
+    pub(super) until: Instant,
+    /// Unknown for release 0.5.0.
+    pub(super) caller: Option<Caller>,
 }
 
 #[derive(Default)]
@@ -67,14 +44,20 @@ struct Writers {
     serial: u64,
     /// The valid ticket of each key, and the number of its holders.
     tickets: BTreeMap<Bytes, (u64, usize)>,
-    /// The invalidations in progress by key and nonce, and when each is given up.
-    blocks: BTreeMap<(Bytes, u64), Instant>,
+    /// By key and nonce.
+    blocks: BTreeMap<(Bytes, u64), Block>,
+    /// No entry becomes useless before this time.
+    next_sweep: Option<Instant>,
 }
 
 impl Writers {
     fn is_blocked(&self, id: &Bytes) -> bool {
         let has_block = |id: &Bytes| self.blocks.range((id.clone(), 0)..=(id.clone(), u64::MAX)).next().is_some();
         !self.blocks.is_empty() && (has_block(id) || has_block(&ALL_KEYS))
+    }
+
+    fn sweep_by(&mut self, time: Option<Instant>) {
+        self.next_sweep = self.next_sweep.into_iter().chain(time).min();
     }
 
     fn void_tickets(&mut self, id: &Bytes) {
@@ -95,29 +78,27 @@ pub(super) struct Ticket<'a> {
 }
 
 impl Store {
-    pub(super) fn new(max_bytes: u64, value_bytes: usize, seed: u64) -> Self {
-        let shards = 1 << (max_bytes / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX).ilog2();
-        let expected = (max_bytes >> 10).clamp(32, 1 << 20) as usize;
-        let options =
-            OptionsBuilder::new().shards(shards).weight_capacity(max_bytes).estimated_items_capacity(expected).build();
-        let options = options.expect("all required options are set");
-        let hasher = FixedState::with_seed(seed);
-        let entries = quick_cache::sync::Cache::with_options(options, ByBytes { value_bytes }, hasher, Displaced);
-        Self { entries, writers: Mutex::default() }
+    pub(super) fn new(max_bytes: u64, grace: Duration, seed: u64) -> Self {
+        Self { entries: Entries::new(max_bytes, seed), writers: Mutex::default(), grace }
+    }
+
+    /// Like [`Store::get`], without counting as a use.
+    pub(super) fn peek(&self, id: &[u8]) -> Option<Entry> {
+        self.entries.table().peek(id)
     }
 
     pub(super) fn get(&self, id: &[u8]) -> Option<Entry> {
-        self.entries.get(id)
+        self.entries.table().get(id)
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, Entry)> {
-        self.entries.iter()
+        self.entries.table().iter()
     }
 
     pub(super) fn usage(&self) -> CacheUsage {
         CacheUsage {
-            entries: self.entries.len(),
-            bytes: self.entries.weight(),
+            entries: self.entries.table().len(),
+            bytes: self.entries.table().weight(),
             evictions: self.writers().evictions,
             ..CacheUsage::default()
         }
@@ -126,10 +107,10 @@ impl Store {
     /// Returns the state of the reloads of a key, if that is held.
     pub(super) fn reload(&self, id: &Bytes) -> Option<Arc<Mutex<Reload>>> {
         let _writers = self.writers();
-        let mut entry = self.entries.peek(id)?;
+        let mut entry = self.entries.table().peek(id)?;
         if entry.reload.is_none() {
             entry.reload = Some(Arc::default());
-            self.entries.replace(id.clone(), entry.clone(), true).ok()?;
+            self.entries.table().replace(id.clone(), entry.clone(), true).ok()?;
         }
         entry.reload
     }
@@ -142,16 +123,11 @@ impl Store {
         Ticket { store: self, id: id.clone(), serial: *serial }
     }
 
-    /// Removes a key or [`ALL_KEYS`], and keeps it out until it is unblocked or `until` has passed.
-    pub(super) fn block(&self, id: Bytes, nonce: u64, until: Instant) {
+    /// Removes a key or [`ALL_KEYS`], and keeps it out until it is unblocked or the block is given up.
+    pub(super) fn block(&self, id: Bytes, nonce: u64, block: Block) {
         let mut writers = self.writers();
-        if id == ALL_KEYS {
-            self.entries.clear();
-        } else {
-            self.entries.remove(&id);
-        }
-        writers.void_tickets(&id);
-        writers.blocks.insert((id, nonce), until);
+        self.remove_one(&mut writers, &id);
+        writers.blocks.insert((id, nonce), block);
     }
 
     pub(super) fn is_blocked(&self, id: &Bytes) -> bool {
@@ -165,16 +141,49 @@ impl Store {
         writers.blocks.remove(&(id, nonce)).is_some()
     }
 
-    /// Drops the blocks of invalidations whose callers have died.
-    pub(super) fn expire_blocks(&self, now: Instant) {
-        self.writers().blocks.retain(|_, until| now < *until);
+    /// Drops the blocks of invalidations that will not finish. That is always safe, because their second round then does not count.
+    pub(super) fn end_blocks(&self, is_abandoned: impl Fn(&Block) -> bool) {
+        self.writers().blocks.retain(|_, block| !is_abandoned(block));
     }
 
-    /// Removes all entries, and voids all tickets.
-    pub(super) fn clear(&self) {
+    /// Removes these entries, and voids their tickets.
+    pub(super) fn remove(&self, invalidated: &Invalidated) {
         let mut writers = self.writers();
-        writers.tickets.clear();
-        self.entries.clear();
+        let ids = match invalidated {
+            Invalidated::Keys(ids) => &ids[..],
+            Invalidated::All => &[ALL_KEYS],
+        };
+        for id in ids {
+            self.remove_one(&mut writers, id);
+        }
+    }
+
+    fn remove_one(&self, writers: &mut Writers, id: &Bytes) {
+        if *id == ALL_KEYS {
+            self.entries.table().clear();
+        } else {
+            self.entries.table().remove(id);
+        }
+        writers.void_tickets(id);
+    }
+
+    /// Removes the entries that are useless at `now`. It looks at them only if some may be.
+    pub(super) async fn sweep(&self, now: Instant) {
+        if self.writers().next_sweep.take_if(|next| *next <= now).is_none() {
+            return;
+        }
+        let is_useless = |entry: &Entry| entry.useless_from(self.grace).is_some_and(|from| from <= now);
+        let mut next = None;
+        for (id, entry) in self.entries() {
+            if is_useless(&entry) {
+                let _writers = self.writers();
+                self.entries.table().remove_if(&id, is_useless);
+            } else {
+                next = next.into_iter().chain(entry.useless_from(self.grace)).min();
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        self.writers().sweep_by(next);
     }
 
     fn writers(&self) -> MutexGuard<'_, Writers> {
@@ -189,7 +198,7 @@ impl Ticket<'_> {
         let id = &self.id;
         let now = Instant::now();
         let is_valid = writers.tickets.get(id).is_some_and(|(serial, _)| *serial == self.serial);
-        let held = self.store.entries.peek(id);
+        let held = self.store.entries.table().peek(id);
         if !is_valid || writers.is_blocked(id) || held.as_ref().is_some_and(|held| held.age(now) < entry.age(now)) {
             return;
         }
@@ -197,7 +206,12 @@ impl Ticket<'_> {
         // Another stale value does not end the backoff.
         let reload = held.and_then(|held| held.reload).filter(|_| entry.is_fallback || !entry.is_fresh(now));
         let entry = Entry { reload, is_fallback: false, ..entry.clone() };
-        writers.evictions += self.store.entries.insert_with_lifecycle(id.clone(), entry).saturating_sub(replaced);
+        writers.sweep_by(entry.useless_from(self.store.grace));
+        writers.evictions += self.store.entries.insert(id.clone(), entry).saturating_sub(replaced);
+    }
+
+    pub(super) fn weight_of(&self, entry: &Entry) -> u64 {
+        entries::weight(&self.id, entry)
     }
 }
 
@@ -217,14 +231,44 @@ impl Drop for Ticket<'_> {
 mod tests {
     use super::*;
 
+    fn block() -> Block {
+        Block { until: Instant::now(), caller: None }
+    }
+
+    #[tokio::test]
+    async fn a_sweep_frees_only_entries_beyond_their_stale_time() {
+        let seconds = Duration::from_secs;
+        let store = Store::new(1 << 20, seconds(5), 0);
+        for ttl in [seconds(10), seconds(20), Duration::MAX] {
+            store.ticket(&format!("{ttl:?}").into()).insert(&Entry::new(None, &[], None, ttl));
+        }
+        let start = Instant::now();
+        for (elapsed, entries) in [(12, 3), (16, 2), (24, 2), (26, 1), (1_000_000, 1)] {
+            store.sweep(start + seconds(elapsed)).await;
+            assert_eq!(store.usage().entries, entries);
+        }
+    }
+
+    #[test]
+    fn a_replay_voids_the_running_loads_of_its_keys_only() {
+        let store = Store::new(1 << 20, Duration::ZERO, 0);
+        let ids = ["missed", "other"].map(Bytes::from);
+        let tickets = ids.each_ref().map(|id| store.ticket(id));
+        store.remove(&Invalidated::Keys(vec![ids[0].clone()]));
+        for ticket in &tickets {
+            ticket.insert(&Entry::new(None, &[], None, Duration::MAX));
+        }
+        assert_eq!(ids.map(|id| store.get(&id).is_some()), [false, true]);
+    }
+
     #[test]
     fn only_a_ticket_from_after_an_invalidation_inserts_and_nothing_remains() {
-        let store = Store::new(1 << 20, 1, 0);
+        let store = Store::new(1 << 20, Duration::ZERO, 0);
         let id = Bytes::from("k");
-        let entry = Entry::new(None, &[], None, std::time::Duration::MAX);
+        let entry = Entry::new(None, &[], None, Duration::MAX);
         let before = store.ticket(&id);
         before.insert(&entry);
-        store.block(id.clone(), 7, Instant::now());
+        store.block(id.clone(), 7, block());
         let during = store.ticket(&id);
         during.insert(&entry);
         assert!(store.unblock(id.clone(), 7));
@@ -242,9 +286,9 @@ mod tests {
 
     #[test]
     fn an_invalidation_whose_block_has_expired_does_not_count() {
-        let store = Store::new(0, 1, 0);
-        store.block("k".into(), 7, Instant::now());
-        store.expire_blocks(Instant::now());
+        let store = Store::new(0, Duration::ZERO, 0);
+        store.block("k".into(), 7, block());
+        store.end_blocks(|_| true);
         assert!(!store.unblock("k".into(), 7));
     }
 }

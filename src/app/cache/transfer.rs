@@ -77,14 +77,16 @@ impl Local {
         let (value, original) = decoded.ok()?.unzip();
         let in_transit = took_us.map(|took| asked.elapsed().saturating_sub(Duration::from_micros(took)));
         let default_ttl = self.settings.ttl_of(value.as_ref());
+        let bytes = bytes.unwrap_or_default();
         let entry = Entry {
             age_when_received: age.saturating_add(in_transit.unwrap_or_default()),
             original: original.flatten().map(Arc::new),
             is_fallback,
-            ..Entry::new(value, &bytes.unwrap_or_default(), ttl, default_ttl)
+            ..Entry::new(value, &bytes, ttl, default_ttl)
         };
+        let entry = self.weighed(entry, bytes.len());
         if let Some(ticket) = ticket.filter(|_| group == self.group().digest) {
-            ticket.insert(&entry);
+            self.insert(ticket, &entry);
         }
         Some(entry)
     }

@@ -98,6 +98,15 @@ impl UntypedCache {
         async move { self.with_local(Arc::clone)?.invalidate(ids).await }.boxed()
     }
 
+    /// Returns the future of a write and its invalidation, unless no node could invalidate.
+    pub(super) fn invalidate_after(
+        &self,
+        ids: Vec<Bytes>,
+        write: BoxFuture<'static, ()>,
+    ) -> Result<BoxFuture<'static, Result<(), CacheError>>, CacheError> {
+        Ok(self.with_local(Arc::clone)?.invalidate_after(ids, write).boxed())
+    }
+
     pub(super) fn at(&self, client: &Client) -> Self {
         Self { definition: self.definition.clone(), node: Some(Arc::downgrade(client.shared())) }
     }

@@ -19,4 +19,10 @@ impl Retry {
         let pause = self.0.mul_f64(shared.context.rng().random_range(0.5..1.0));
         let _ = tokio::time::timeout(pause, shared.lookup.view.subscribe().changed()).await;
     }
+
+    /// Like [`Retry::pause`], for an operation with few attempts: the first pause is a round of gossip.
+    pub(crate) async fn pause_long(&mut self, shared: &Shared) {
+        self.0 = self.0.max(shared.context.config.profile.gossip_interval / 2);
+        self.pause(shared).await;
+    }
 }

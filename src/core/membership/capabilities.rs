@@ -39,6 +39,8 @@ impl Capability<'static> {
     pub(crate) const DISPOSABLE: Self = Self("disposable");
     /// Takes over the silent hosts that a stopping member has witnessed. Only a node with services announces it.
     pub(crate) const SILENCES: Self = Self("silences");
+    /// Replays the keys that a member of a cache has missed, and copies values in batches. Only a node with services announces it.
+    pub(crate) const KEY_LOGS: Self = Self("key-logs");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];

@@ -42,10 +42,12 @@ pub(crate) struct Services {
 impl Services {
     /// Lists the capabilities that announce them.
     pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
+        let has_current_services = !self.ids.is_empty() && !self.is_previous_release;
         let flags = [
             (Capability::NO_DATA, self.has_no_data),
             (Capability::DISPOSABLE, self.is_disposable),
-            (Capability::SILENCES, !self.ids.is_empty() && !self.is_previous_release),
+            (Capability::SILENCES, has_current_services),
+            (Capability::KEY_LOGS, has_current_services),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());
         self.ids.iter().map(ServiceId::to_string).chain(set)

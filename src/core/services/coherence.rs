@@ -1,23 +1,52 @@
-//! Finds out whether a member has missed an invalidation of a cache (pure).
+//! Finds out which invalidations of a cache a member has missed (pure).
 //!
-//! An invalidation reaches all members that are alive, and each of them notes who else took part. Whenever two members
-//! meet again, each tells the other the number of its latest invalidation that skipped the other. A member that learns
-//! a new number empties its cache. So the state grows with the members, not with the invalidations, and a false
-//! suspicion costs nothing unless something was invalidated while it lasted.
+//! An invalidation reaches all members that are alive. Each of them numbers it, and notes whom it has skipped. Whenever two members
+//! meet again, each tells the other the number of its latest invalidation that skipped the other. A member that learns a new
+//! number asks for the keys, and drops them. So a false suspicion costs only the keys that were invalidated while it lasted.
+//!
+//! The numbers decide whether something was missed, and the [log](super::key_log) only narrows down what. Unless the log
+//! provably has all of it, the member empties its cache.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::RangeInclusive,
+};
 
-use super::group::Participant;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{group::Participant, key_log::KeyLog};
+
+/// The separations that are told apart for each peer. Older ones are merged, which can only widen a replay.
+const SEPARATIONS_MAX: usize = 8;
+
+/// The keys of some invalidations.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Invalidated {
+    Keys(Vec<Bytes>),
+    All,
+}
+
+/// What a member has to drop to be up to date with one peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Replay {
+    /// The number of the peer's latest invalidation that has skipped the member.
+    pub(crate) up_to: u64,
+    pub(crate) keys: Invalidated,
+}
 
 /// One member's knowledge of who has missed what.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Coherence {
     /// The number of invalidations that this member has applied.
     applied: u64,
-    /// The participants of the latest one, each with the number of the last one that skipped it.
-    included: BTreeMap<Participant, u64>,
-    /// The highest number that each peer has reported.
-    reported: BTreeMap<Participant, u64>,
+    /// The peers that are alive or may return.
+    skips: BTreeMap<Participant, Skips>,
+    log: KeyLog,
+    /// The highest number of each peer up to which this member is up to date.
+    learned: BTreeMap<Participant, u64>,
+    /// The higher numbers that peers have reported, until their keys are dropped.
+    pending: BTreeMap<Participant, u64>,
     /// The live peers, as last observed.
     peers: BTreeSet<Participant>,
     /// Those with which this member has yet to compare numbers.
@@ -26,33 +55,114 @@ pub(crate) struct Coherence {
     epoch: u64,
 }
 
+/// The invalidations that have skipped one peer.
+#[derive(Debug)]
+struct Skips {
+    /// Those up to this number came before the peer was known, so their keys were not logged for it.
+    known_after: u64,
+    /// The later ones, the oldest first.
+    separations: VecDeque<RangeInclusive<u64>>,
+}
+
 impl Coherence {
-    /// Records an invalidation among `participants`.
-    pub(crate) fn apply(&mut self, participants: &[Participant]) {
-        self.included = participants.iter().map(|peer| (peer.clone(), self.missed_by(peer))).collect();
+    pub(crate) fn new(log_bytes_max: usize) -> Self {
+        Self {
+            applied: 0,
+            skips: BTreeMap::new(),
+            log: KeyLog::new(log_bytes_max),
+            learned: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            peers: BTreeSet::new(),
+            unverified: BTreeSet::new(),
+            epoch: 0,
+        }
+    }
+
+    /// Records an invalidation among the peers that were last observed.
+    pub(crate) fn apply(&mut self, invalidated: &Invalidated) {
         self.applied += 1;
+        let mut has_skipped = false;
+        for (peer, skips) in &mut self.skips {
+            if !self.peers.contains(peer) {
+                skips.add(self.applied);
+                has_skipped = true;
+            }
+        }
+        match invalidated {
+            Invalidated::Keys(keys) if has_skipped => self.log.record(self.applied, keys),
+            Invalidated::All if has_skipped => self.log.reset(self.applied),
+            _ => {}
+        }
     }
 
     /// Returns the number of the last invalidation that skipped `peer`, or 0.
     pub(crate) fn missed_by(&self, peer: &Participant) -> u64 {
-        self.included.get(peer).copied().unwrap_or(self.applied)
+        self.skips.get(peer).map_or(self.applied, Skips::last)
     }
 
-    /// Takes in the number that `peer` reports. Returns whether this member has to empty its cache.
+    /// Returns what `peer` has to drop, if it is up to date up to the number `learned`.
+    pub(crate) fn replay_for(&self, peer: &Participant, learned: u64) -> Replay {
+        let keys = self.keys_missed_by(peer, learned).map_or(Invalidated::All, Invalidated::Keys);
+        Replay { up_to: self.missed_by(peer), keys }
+    }
+
+    fn keys_missed_by(&self, peer: &Participant, learned: u64) -> Option<Vec<Bytes>> {
+        let skips = self.skips.get(peer).filter(|skips| skips.known_after <= learned)?;
+        match skips.separations.iter().find(|separation| *separation.end() > learned) {
+            Some(separation) => self.log.since((learned + 1).max(*separation.start())),
+            None => Some(Vec::new()),
+        }
+    }
+
+    /// Takes in the number that `peer` reports. If that is new, returns the number to ask for a replay from. This member then
+    /// [is behind](Coherence::is_behind) until [`Coherence::learn`] has got one.
     #[must_use]
-    pub(crate) fn learn(&mut self, peer: &Participant, missed: u64) -> bool {
-        let known = self.reported.entry(peer.clone()).or_default();
-        let is_news = missed > *known;
-        *known = missed.max(*known);
+    pub(crate) fn reported(&mut self, peer: &Participant, missed: u64) -> Option<u64> {
+        let learned = self.learned.get(peer).copied().unwrap_or(0);
+        if missed <= learned {
+            return None;
+        }
+        let pending = self.pending.entry(peer.clone()).or_default();
+        *pending = missed.max(*pending);
+        Some(learned)
+    }
+
+    /// Records a replay of `peer`. Returns whether this member has to drop its keys, which it may have done already.
+    #[must_use]
+    pub(crate) fn learn(&mut self, peer: &Participant, replay: &Replay) -> bool {
+        if self.pending.get(peer).is_some_and(|pending| *pending <= replay.up_to) {
+            self.pending.remove(peer);
+        }
+        let learned = self.learned.entry(peer.clone()).or_default();
+        let is_news = replay.up_to > *learned;
+        *learned = replay.up_to.max(*learned);
+        // Otherwise this member could copy an old value back from one that has missed it too, and meets it first.
+        let has_absent_peers = self.skips.len() > self.peers.len();
+        if is_news && has_absent_peers && replay.keys != Invalidated::All {
+            self.apply(&replay.keys);
+        }
         is_news
+    }
+
+    /// Returns whether this member knows that it has missed invalidations, but not yet which.
+    pub(crate) fn is_behind(&self) -> bool {
+        !self.pending.is_empty()
     }
 
     /// Updates the live peers. `may_return` tells which of the others are worth remembering.
     pub(crate) fn observe(&mut self, peers: BTreeSet<Participant>, may_return: impl Fn(&Participant) -> bool) {
         self.epoch += u64::from(!self.peers.is_subset(&peers));
         self.unverified.retain(|peer| peers.contains(peer));
-        self.unverified.extend(peers.difference(&self.peers).cloned());
-        self.reported.retain(|peer, _| may_return(peer));
+        for peer in peers.difference(&self.peers) {
+            self.unverified.insert(peer.clone());
+            let skips = Skips { known_after: self.applied, separations: VecDeque::new() };
+            self.skips.entry(peer.clone()).or_insert(skips);
+        }
+        self.learned.retain(|peer, _| may_return(peer));
+        self.skips.retain(|peer, _| may_return(peer));
+        if self.skips.values().all(|skips| skips.separations.is_empty()) {
+            self.log.reset(self.applied);
+        }
         self.peers = peers;
     }
 
@@ -75,45 +185,23 @@ impl Coherence {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::key::NodeName;
-
-    fn members() -> [Participant; 2] {
-        ["a", "b"].map(|name| Participant { node: NodeName::new(name).unwrap(), incarnation: 1, version: 1 })
+impl Skips {
+    fn last(&self) -> u64 {
+        self.separations.back().map_or(self.known_after, |separation| *separation.end())
     }
 
-    #[test]
-    fn a_member_empties_its_cache_once_and_only_if_it_was_skipped() {
-        let both = members();
-        let mut at_a = Coherence::default();
-        let mut at_b = Coherence::default();
-        let [a, b] = &both;
-        at_a.apply(&both);
-        assert!(!at_b.learn(a, at_a.missed_by(b)));
-        at_a.apply(&both[..1]);
-        for _ in 0..1_000 {
-            at_a.apply(&both);
+    fn add(&mut self, number: u64) {
+        match self.separations.back_mut() {
+            Some(latest) if *latest.end() + 1 == number => *latest = *latest.start()..=number,
+            _ => self.separations.push_back(number..=number),
         }
-        assert!(at_b.learn(a, at_a.missed_by(b)), "later invalidations do not hide the gap");
-        assert!(!at_b.learn(a, at_a.missed_by(b)));
-    }
-
-    #[test]
-    fn a_comparison_does_not_count_across_a_pause_or_a_suspicion() {
-        let [peer, _] = members();
-        let mut coherence = Coherence::default();
-        let interruptions: [fn(&mut Coherence); 2] = [Coherence::paused, |it| it.observe([].into(), |_| true)];
-        for interrupt in interruptions {
-            coherence.observe([peer.clone()].into(), |_| true);
-            let before = coherence.unverified().1;
-            interrupt(&mut coherence);
-            coherence.observe([peer.clone()].into(), |_| true);
-            coherence.verified(&peer, before);
-            assert!(coherence.unverified().0.contains(&peer));
-            coherence.verified(&peer, coherence.unverified().1);
-            assert!(coherence.unverified().0.is_empty());
+        if self.separations.len() > SEPARATIONS_MAX
+            && let Some(oldest) = self.separations.pop_front()
+        {
+            self.separations[0] = *oldest.start()..=*self.separations[0].end();
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheUsage {
-    /// The values and absences, including expired ones that have not been evicted.
+    /// The values and absences, including expired ones. Those that cannot be served any more are soon freed.
     pub entries: usize,
     /// Their size, as [`max_bytes`](crate::CacheBuilder::max_bytes) counts it.
     pub bytes: u64,

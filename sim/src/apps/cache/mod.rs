@@ -5,12 +5,14 @@
 //! | `rows` | values that change, expire and are invalidated |
 //! | `constants` | values that must survive their nodes, and more values than fit |
 //! | `types` | keys and values that gain a field |
+//! | `sparse` | values that rarely change, and invalidations that overflow the log |
 //! | `steady` | values that one fault must not cost |
 //! | `ledger` | none: it decides which guarantees apply to a call |
 
 mod constants;
 mod ledger;
 mod rows;
+mod sparse;
 mod steady;
 mod types;
 
@@ -28,12 +30,22 @@ pub(super) fn application(script: &Script) -> Application {
     let has_one_fault = availability::applies(script);
     let mut application = Application::new(Release {
         setup: Arc::new(move |node, env| {
+            let node = sparse::setup(node);
             let node = if has_one_fault { steady::setup(node) } else { node };
             constants::setup(types::setup(node, &env).cache(&rows::cache(&env, refreshes)), &env, keeps_replicas)
         }),
-        workloads: vec![job(rows::read), job(rows::read), job(rows::write), job(types::read), job(constants::read)],
+        workloads: vec![
+            job(rows::read),
+            job(rows::read),
+            job(rows::write),
+            job(types::read),
+            job(constants::read),
+            job(sparse::read),
+            job(sparse::write),
+        ],
     });
     application.final_checks.push(job(rows::check_healed));
+    application.final_checks.push(job(sparse::check));
     if has_one_fault {
         application.current.workloads.push(job(steady::work));
         application.final_checks.push(job(steady::check_loads));
