@@ -114,6 +114,7 @@
 //! | `cli` | yes | the `datad-gossip` program, which also needs `exec`, `files`, `gateway` and `git` |
 //! | `otlp` | no | export of OpenTelemetry traces by the program |
 //! | `postgres` | no | the store of [durable actors](durable_actors) in PostgreSQL |
+//! | `sqlite` | no | their store in a SQLite file, for one machine |
 //! | `etcd` | no | coordination through etcd instead of gossip; building it needs `protoc` |
 //! | `etcd-coordination` | no | the same without a real etcd client, for the simulator |
 
@@ -137,7 +138,7 @@ pub mod etcd;
 mod fs;
 #[cfg(feature = "gateway")]
 pub mod gateway;
-#[cfg(any(not(doctest), all(feature = "files", feature = "gateway")))]
+#[cfg(any(not(doctest), all(feature = "files", feature = "gateway", feature = "sqlite")))]
 #[doc = include_str!("../docs/embedding.md")]
 pub mod guide {}
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]

@@ -27,7 +27,7 @@ const MAP_CONCURRENCY: usize = 32;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// The message cannot be serialized, or exceeds 256 KiB.
+    /// The message cannot be serialized, or exceeds 256 KiB, or it comes from a durable actor whose state has not been saved.
     #[error("the message cannot be sent: {0}")]
     NotSent(String),
     /// No node accepted the message. The error lists each attempt.
@@ -59,7 +59,8 @@ pub enum MessageError {
         /// What is wrong.
         reason: String,
     },
-    /// The caller is an actor or a loader that the target itself waits for, directly or through others.
+    /// The caller is an actor or a loader that the target itself waits for, directly or through others. The target never
+    /// gets the call, unless its node has release 0.5.0 or earlier.
     #[error("deadlock: these calls form a cycle: {0}")]
     Cycle(String),
 }
@@ -106,6 +107,7 @@ impl Client {
         message: M,
     ) -> Result<Vec<(NodeName, Replied<M>)>, MessageError> {
         let text = self.encode(&message)?;
+        self.pass_barrier().await?;
         let mut holders = self.shared.lookup.holders_by_preference(key);
         holders.sort_unstable();
         let asked = holders.into_iter().map(|node| async {
@@ -154,6 +156,11 @@ impl Client {
         Ok(pages.flatten().map(call).buffered(MAP_CONCURRENCY).boxed())
     }
 
+    /// Waits until the state of the calling actor is saved, if this is the client of a durable one.
+    pub(crate) async fn pass_barrier(&self) -> Result<(), MessageError> {
+        self.barrier.pass().await.map_err(|error| MessageError::NotSent(error.to_string()))
+    }
+
     fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {
         self.encode_with(&|accepted, bytes_max| message::encode(message, accepted, bytes_max))
     }
@@ -200,6 +207,7 @@ impl Client {
         key: &Key,
         text: Bytes,
     ) -> Result<(NodeName, BoxStream<'static, Replied<M>>), MessageError> {
+        self.pass_barrier().await?;
         let response =
             self.shared.context.while_running(key, deliver(&self.shared, key, request(type_of::<M>(), text))).await?;
         let answered = response.extensions().get::<ServedBy>();

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "gateway")]
 mod anonymized;
+mod barrier;
 mod deny;
 mod listed;
 #[cfg(feature = "metrics")]
@@ -20,6 +21,7 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 
+pub(crate) use self::barrier::{Barrier, Opener};
 pub use self::listed::{Condition, KeyEntry};
 #[cfg(feature = "metrics")]
 pub(crate) use self::measured::Measured;
@@ -74,6 +76,8 @@ pub struct Client {
     /// The observer node behind this client, if it joined on its own.
     observer: Option<Arc<Box<dyn Observer>>>,
     key_of: Option<KeyOf>,
+    /// What its calls to actors and providers wait for.
+    barrier: Barrier,
 }
 
 /// The node behind a client that joined on its own.
@@ -85,7 +89,15 @@ pub(crate) trait Observer: Send + Sync {
 
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, observer: None, key_of: None }
+        Self { shared, observer: None, key_of: None, barrier: Barrier::default() }
+    }
+
+    pub(crate) fn behind(self, barrier: Barrier) -> Self {
+        Self { barrier, ..self }
+    }
+
+    pub(crate) fn barrier(&self) -> &Barrier {
+        &self.barrier
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -94,7 +106,7 @@ impl Client {
 
     /// Creates a client that owns `observer`.
     pub(crate) fn of_observer(shared: Arc<Shared>, observer: Box<dyn Observer>) -> Self {
-        Self { shared, observer: Some(Arc::new(observer)), key_of: None }
+        Self { observer: Some(Arc::new(observer)), ..Self::new(shared) }
     }
 
     /// Sets how this client, its transport and a gateway on it map request paths to keys. A node without a provider
@@ -531,13 +543,13 @@ impl Client {
     /// Returns a transport for requests about `key`.
     #[must_use]
     pub fn transport_for_key(&self, key: Key) -> KeyTransport {
-        KeyTransport::new(self.shared.clone(), key)
+        KeyTransport::new(self.shared.clone(), key, self.barrier.clone())
     }
 
     /// Returns a transport that derives the key from each request's path.
     #[must_use]
     pub fn transport(&self) -> PathTransport {
-        PathTransport::new(self.shared.clone(), self.key_of.clone())
+        PathTransport::new(self.shared.clone(), self.key_of.clone(), self.barrier.clone())
     }
 }
 

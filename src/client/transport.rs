@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode, Uri};
 use tower::Service;
 
+use super::barrier::{Barrier, Unsaved};
 use crate::{
     key::{Key, KeyError},
     provider::{self, Body, BoxError, Mount, MountError, RequestPlan},
@@ -29,11 +30,12 @@ pub struct KeyTransport {
     shared: Arc<Shared>,
     key: Key,
     prefix: Arc<str>,
+    barrier: Barrier,
 }
 
 impl KeyTransport {
-    pub(crate) fn new(shared: Arc<Shared>, key: Key) -> Self {
-        Self { shared, key, prefix: "".into() }
+    pub(crate) fn new(shared: Arc<Shared>, key: Key, barrier: Barrier) -> Self {
+        Self { shared, key, prefix: "".into(), barrier }
     }
 
     /// Prepends `prefix` to the path of every request, for providers that expect keys below a
@@ -92,8 +94,9 @@ where
 impl KeyTransport {
     /// Routes a request. It is not generic, so the caller's crate does not compile the router again.
     fn respond(self, mut request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, RouteError>> {
-        let Self { shared, key, prefix } = self;
+        let Self { shared, key, prefix, barrier } = self;
         Box::pin(async move {
+            barrier.pass().await.map_err(not_sent)?;
             if !prefix.is_empty() {
                 let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
                 *request.uri_mut() = format!("{prefix}{target}")
@@ -106,6 +109,10 @@ impl KeyTransport {
     }
 }
 
+fn not_sent(error: Unsaved) -> RouteError {
+    RouteError::Request(error.to_string())
+}
+
 /// Maps a request path to its key, in place of the provider.
 pub(crate) type KeyOf = Arc<dyn Fn(&str) -> Result<Key, KeyError> + Send + Sync>;
 
@@ -114,6 +121,7 @@ pub(crate) type KeyOf = Arc<dyn Fn(&str) -> Result<Key, KeyError> + Send + Sync>
 pub struct PathTransport {
     shared: Arc<Shared>,
     key_of: Option<KeyOf>,
+    barrier: Barrier,
 }
 
 /// Why a [`PathTransport`] has no response.
@@ -140,8 +148,8 @@ impl PathError {
 }
 
 impl PathTransport {
-    pub(crate) fn new(shared: Arc<Shared>, key_of: Option<KeyOf>) -> Self {
-        Self { shared, key_of }
+    pub(crate) fn new(shared: Arc<Shared>, key_of: Option<KeyOf>, barrier: Barrier) -> Self {
+        Self { shared, key_of, barrier }
     }
 
     /// Returns this node's id in `CDN-Loop`.
@@ -276,6 +284,7 @@ impl PathTransport {
     /// Routes a request. It is not generic, so the caller's crate does not compile the router again.
     fn respond(self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, PathError>> {
         Box::pin(async move {
+            self.barrier.pass().await.map_err(not_sent)?;
             let plan = self.plan(request.uri())?;
             let began = tokio::time::Instant::now();
             let sent = pin!(self.send(&plan, unrouted(request).await));

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     app::{
         cache::{Cache, Cacheable},
-        durable_actors::{Durable, DurableActor, Store},
+        durable_actors::{Durable, DurableType, Store},
         key_actors::{ActorType, KeyActor},
         services::{Home, Service, deadlock::Waits},
     },
@@ -34,6 +34,7 @@ pub struct NodeBuilder {
     provider: Option<Arc<dyn Provider>>,
     handlers: Handlers,
     services: Vec<Box<dyn Service>>,
+    resources: http::Extensions,
     handoff_timeout: Duration,
     grace_period: Duration,
     is_hosting: bool,
@@ -55,6 +56,7 @@ impl NodeBuilder {
             provider: None,
             handlers: Handlers::new(),
             services: Vec::new(),
+            resources: http::Extensions::new(),
             clients: LazyClients::default(),
             handoff_timeout: Node::HANDOFF_TIMEOUT,
             grace_period: Node::GRACE_PERIOD,
@@ -133,9 +135,17 @@ impl NodeBuilder {
 
     /// Hosts [durable actors](Durable) of type `D`. All nodes must use the same database for them.
     #[must_use]
-    pub fn durable<D: Durable>(self, store: impl Store) -> Self {
-        let store: Arc<dyn Store> = Arc::new(store);
-        self.actor(move || DurableActor::<D>::new(store.clone()))
+    pub fn durable<D: Durable>(mut self, store: impl Store) -> Self {
+        self.services.push(Box::new(DurableType::new::<D>(Arc::new(store))));
+        self
+    }
+
+    /// Gives the handlers of durable actors a value of the application, such as an HTTP client. They find it by its type, with
+    /// [`Context::resource`](crate::durable_actors::Context::resource). A later value of that type replaces it.
+    #[must_use]
+    pub fn resource<T: Send + Sync + 'static>(mut self, value: T) -> Self {
+        self.resources.insert(Arc::new(value));
+        self
     }
 
     /// Sets whether the node hosts actors from its start; default true. With false, call [`Client::set_hosting`] once the
@@ -302,8 +312,14 @@ impl NodeBuilder {
         let node = Node::new(plan.launch().await?);
         let shared = node.running.shared.clone();
         let supervisor = node.running.supervisor.get_cell();
-        let home =
-            Home { shared, supervisor, waits, handoff_timeout: self.handoff_timeout, grace_period: self.grace_period };
+        let home = Home {
+            shared,
+            supervisor,
+            waits,
+            handoff_timeout: self.handoff_timeout,
+            grace_period: self.grace_period,
+            resources: Arc::new(self.resources),
+        };
         for service in self.services {
             service.start(home.clone());
         }

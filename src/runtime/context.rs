@@ -119,6 +119,12 @@ impl Context {
         rng(&*self.world)
     }
 
+    /// Returns an id for a call to an actor.
+    pub(crate) fn next_call_id(&self) -> u64 {
+        let first = || rand::RngExt::random::<u64>(&mut self.rng()).into();
+        self.services.call_ids.get_or_init(first).fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Ends the node's tasks, and the requests of its clients.
     pub(crate) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);

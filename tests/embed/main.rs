@@ -36,6 +36,7 @@ mod cache_outages;
 mod client;
 mod counter;
 mod durable;
+mod durable_hosts;
 mod handoff;
 mod hosts;
 mod kept;

@@ -68,8 +68,8 @@ const CORE: [&str; 12] = [
     "refresh",
     "router",
     "served",
-    "health",
     "services",
+    "health",
 ];
 
 /// The rooms of the simulator: each may import only from rooms above it.

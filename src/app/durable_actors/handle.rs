@@ -1,27 +1,30 @@
 //! Calls a durable actor.
 
-use std::fmt;
+use std::{fmt, marker::PhantomData};
 
 use super::{
-    actor::DurableActor,
+    behavior::{Response, protocol},
     definition::{Durable, DurableError},
-    saver::Response,
 };
 use crate::{
-    app::key_actors::{KeyActorHandle, Unanswered},
+    app::key_actors::{Payload, Route, Unanswered},
     client::Client,
     key::Key,
 };
 
 /// A handle to a [`Durable`] actor, which need not exist yet. Cheap to clone.
-pub struct DurableHandle<D>(Result<KeyActorHandle<DurableActor<D>>, DurableError>);
+pub struct DurableHandle<D> {
+    client: Client,
+    key: Result<Key, DurableError>,
+    actor: PhantomData<fn() -> D>,
+}
 
 impl Client {
     /// Returns a handle to the durable actor of type `D` with this id.
     #[must_use]
     pub fn durable<D: Durable>(&self, id: &D::Id) -> DurableHandle<D> {
         let key = key_of(id).map_err(|error| DurableError::NotApplied(format!("the id cannot be used: {error}")));
-        DurableHandle(key.map(|key| self.actor(&key)))
+        DurableHandle { client: self.clone(), key, actor: PhantomData }
     }
 }
 
@@ -31,13 +34,17 @@ impl<D: Durable> DurableHandle<D> {
     /// # Errors
     /// See [`DurableError`].
     pub async fn ask(&self, request: D::Request) -> Result<D::Reply, DurableError> {
-        let actor = self.0.as_ref().map_err(Clone::clone)?;
-        match actor.ask_until(request, |response| !response.should_repeat).await {
-            Ok(Response { result, .. }) => result,
-            Err(Unanswered { error, may_have_acted: true }) => Err(DurableError::Unknown(error.to_string())),
-            Err(Unanswered { error, may_have_acted: false }) => Err(DurableError::NotApplied(error.to_string())),
-        }
+        let key = self.key.as_ref().map_err(Clone::clone)?;
+        let is_final = |response: &Payload| !response.downcast_ref::<Response<D::Reply>>().should_repeat;
+        let route = Route { protocol: protocol::<D>(), client: &self.client, key, is_final: &is_final };
+        let response = route.ask(Payload::new(request)).await.map_err(classify)?;
+        response.downcast::<Response<D::Reply>>().result
     }
+}
+
+fn classify(unanswered: Unanswered) -> DurableError {
+    let reason = unanswered.error.to_string();
+    if unanswered.may_have_acted { DurableError::Unknown(reason) } else { DurableError::NotApplied(reason) }
 }
 
 fn key_of(id: &(impl serde::Serialize + ?Sized)) -> anyhow::Result<Key> {
@@ -46,12 +53,12 @@ fn key_of(id: &(impl serde::Serialize + ?Sized)) -> anyhow::Result<Key> {
 
 impl<D> Clone for DurableHandle<D> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
+        Self { client: self.client.clone(), key: self.key.clone(), actor: PhantomData }
     }
 }
 
 impl<D> fmt::Debug for DurableHandle<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("DurableHandle").field(&self.0).finish()
+        f.debug_tuple("DurableHandle").field(&self.key).finish()
     }
 }

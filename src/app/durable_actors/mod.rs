@@ -1,26 +1,45 @@
 //! Actors whose state is saved in the application's database before each reply. See the [guide](crate::guide#durable-actors).
 //!
-//! Each is a [key actor](crate::KeyActor), so there usually is one instance. Correctness does not depend on that, or on any clock:
-//! every reply follows a comparison of the state's version in the [`Store`].
+//! Calls are routed as those to a [key actor](crate::KeyActor), so there usually is one instance. Correctness does not depend on that,
+//! or on any clock: every reply follows a comparison of the state's version in the [`Store`].
 
-mod actor;
+// | file | concern |
+// | --- | --- |
+// | `definition`, `handle`, `store`, `record` | the public API, and the stored form of a state |
+// | `behavior` | hides the actor's types from the host |
+// | `service`, `host` | registers a type, and keeps the table of its actors |
+// | `instance`, `state` | one actor in memory |
+// | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
+// | `moves` | who runs an actor while the hosts change |
+// | `monitor` | requests to the store, and whether that works |
+// | `memory`, `sqlite`, `postgres` | our stores |
+
+mod admit;
+mod behavior;
 mod definition;
 mod handle;
+mod host;
+mod instance;
 mod memory;
+mod monitor;
+mod moves;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod record;
-mod saver;
+mod reply;
+mod run;
+mod service;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod state;
 mod store;
 
 #[cfg(feature = "postgres")]
 pub use deadpool_postgres;
 
-pub(crate) use self::actor::DurableActor;
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresStore;
+pub(crate) use self::service::DurableType;
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::SqliteStore;
 pub use self::{

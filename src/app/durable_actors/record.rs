@@ -122,12 +122,6 @@ impl Snapshot {
     }
 }
 
-/// Returns the record of an encoded `state`. Its fields are those that survive a load by the same type.
-pub(super) fn encode<T: Serialize + DeserializeOwned>(version: u16, state: Bytes) -> Result<Bytes, String> {
-    let fields = fields_of_copy::<T>(&state)?;
-    Ok(calls::encode(&OldState { version, fields, state }))
-}
-
 fn fields_of_copy<T: Serialize + DeserializeOwned>(state: &[u8]) -> Result<Fields, String> {
     let copy = value::decode::<T>(state)?;
     let copy = Original::new::<T>(&copy);
@@ -178,6 +172,12 @@ mod tests {
 
     /// Only JSON keeps it.
     type Login = Flat<BTreeMap<String, IpAddr>>;
+
+    /// Builds a record as for a state that its encoding changes.
+    fn encode<T: Serialize + DeserializeOwned>(version: u16, state: Bytes) -> Result<Bytes, String> {
+        let fields = fields_of_copy::<T>(&state)?;
+        Ok(calls::encode(&OldState { version, fields, state }))
+    }
 
     /// Returns whether `R` loads `state`, whichever way its record is built.
     #[track_caller]

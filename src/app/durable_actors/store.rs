@@ -45,8 +45,8 @@ pub enum SaveError {
 /// Each operation must be atomic, and see all writes that have returned, so do not read from a replica or a cache. A version is
 /// never used twice for one id, so a deletion keeps the row and its version. Futures are dropped after a quarter of the request timeout.
 ///
-/// After a failure, a host probes the store: it saves an id that is never stored, and expects a version near 2^62. That must be a
-/// [conflict](SaveError::Conflict) if writes work, and another error if they do not, as on a read-only server.
+/// After a failure, a host checks the store: it saves the id `"datad-gossip/check"`, which is never stored, and expects version 2^62.
+/// That must be a [conflict](SaveError::Conflict) if writes work, and another error if they do not, as on a read-only server.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Returns the state and its version.

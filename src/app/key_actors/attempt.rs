@@ -1,17 +1,21 @@
 //! Sends a request to an actor's host once.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::HeaderValue;
 use tokio::sync::Notify;
 
 use super::{
-    messages::{Outcome, TOO_MANY_CALLS},
+    messages::{CallId, Outcome, TOO_MANY_CALLS, Withdraw},
     protocol::Protocol,
 };
 use crate::{
+    app::services::{
+        Retry,
+        calls::{self, Address, WhenFull},
+    },
     client::{Client, MessageError},
     core::{membership::Capability, services::Group},
     key::{Key, NodeName},
@@ -34,7 +38,7 @@ pub(crate) struct Unanswered {
 }
 
 /// The host's outcome or error, or why it has sent none.
-type Sent = Result<Result<Outcome, Unanswered>, Undelivered>;
+pub(super) type Sent = Result<Result<Outcome, Unanswered>, Undelivered>;
 
 /// One attempt.
 pub(super) struct Delivery<'a> {
@@ -78,6 +82,22 @@ impl Delivery<'_> {
                 Err(reason) => return Ok(Err(of_host(MessageError::Reply { node, reason }))),
             }
         }
+    }
+
+    /// Keeps asking the host to withdraw the call `id`, which may not have arrived yet. The call's own outcome shows the result.
+    pub(super) fn withdraw(&self, id: Option<CallId>) -> BoxFuture<'_, Infallible> {
+        let Some(id) = id else { return std::future::pending().boxed() };
+        Box::pin(async move {
+            let shared = self.client.shared();
+            let service = self.protocol.service_id();
+            let to = Address { node: self.node, service: &service.name, version: service.version };
+            let limit = shared.context.config.profile.idle_timeout;
+            let mut retry = Retry::default();
+            loop {
+                let _ = calls::send(shared, to, self.key, &Withdraw(id), limit, WhenFull::Wait).await;
+                retry.pause_long(shared).await;
+            }
+        })
     }
 
     async fn send_as_message(&self, order: Bytes) -> Sent {

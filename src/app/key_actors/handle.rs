@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use super::{actor::KeyActor, attempt::Unanswered, payload::Payload, protocol::Protocol, route::Route};
+use super::{actor::KeyActor, payload::Payload, protocol::Protocol, route::Route};
 use crate::{
     client::{Client, MessageError},
     key::Key,
@@ -35,18 +35,8 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// # Errors
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
-        self.ask_until(request, |_| true).await.map_err(|unanswered| unanswered.error)
-    }
-
-    /// Like [`KeyActorHandle::ask`], but repeats the request until a reply `is_final`.
-    pub(crate) async fn ask_until(
-        &self,
-        request: A::Request,
-        is_final: fn(&A::Reply) -> bool,
-    ) -> Result<A::Reply, Unanswered> {
-        let is_final = |reply: &Payload| is_final(reply.downcast_ref());
-        let route = Route { protocol: Protocol::of::<A>(), client: &self.client, key: &self.key, is_final: &is_final };
-        route.ask(Payload::new(request)).await.map(Payload::downcast)
+        let route = Route { protocol: Protocol::of::<A>(), client: &self.client, key: &self.key, is_final: &|_| true };
+        route.ask(Payload::new(request)).await.map(Payload::downcast).map_err(|unanswered| unanswered.error)
     }
 
     /// Returns the actor's key.

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{behavior::Behavior, instance::Instance, protocol::Protocol, surrendered::Surrendered};
+use super::{behavior::Behavior, instance::Instance, intake::Intake, protocol::Protocol, surrendered::Surrendered};
 use crate::{
     app::services::{CurrentGroup, Home},
     core::membership::MemberState,
@@ -38,6 +38,7 @@ pub(super) struct Host {
     pub(super) home: Home,
     pub(super) protocol: &'static Protocol,
     pub(super) behavior: Arc<dyn Behavior>,
+    pub(super) intake: Arc<Intake>,
     /// Whether the actors hand over any state.
     pub(super) has_state: bool,
     pub(super) claims: Semaphore,
@@ -98,6 +99,7 @@ impl Host {
         Self {
             silences: Silences::new(protocol.service_id().name, grace, group.load(&home.shared)).into(),
             group,
+            intake: Intake::new(home.shared.clone(), protocol.name()),
             urgent_claims: Semaphore::new(CONCURRENT_MOVES),
             claimed: AtomicU64::new(0),
             handed_off: Notify::new(),

@@ -20,7 +20,7 @@ impl Client {
     }
 
     /// Returns how often this node has logged that the state of key actors was lost. The death of another host with actors counts
-    /// once for each actor type, because only that node knew which actors it ran.
+    /// once for each actor type, because only that node knew which actors it ran. A durable actor counts if its store has gone back.
     #[must_use]
     pub fn actor_state_losses(&self) -> u64 {
         self.shared().context.services.actor_state_losses.load(Relaxed)
@@ -36,5 +36,11 @@ impl Client {
     #[must_use]
     pub fn actor_messages_dropped(&self) -> u64 {
         self.shared().context.services.actor_messages_dropped.load(Relaxed)
+    }
+
+    /// Returns how many requests this node's durable actors have handled without a field that their caller had set.
+    #[must_use]
+    pub fn actor_fields_dropped(&self) -> u64 {
+        self.shared().context.services.actor_fields_dropped.load(Relaxed)
     }
 }

@@ -14,11 +14,11 @@ use crate::{
 };
 
 /// The start of the error for a call that a host refuses, because too many wait.
-pub(super) const TOO_MANY_CALLS: &str = "too many calls wait for this node's actors";
+pub(crate) const TOO_MANY_CALLS: &str = "too many calls wait for this node's actors";
 
-/// A JSON message under the actor type's own name. Release 0.3.0 knows all variants but `Deliver`.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Order<R = Payload> {
+/// A JSON message under the actor type's own name. Release 0.3.0 knows the first three variants, and 0.5.0 four.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Order<R = Payload> {
     /// A request for the instance.
     Ask(R),
     /// The named node is starting an instance: stop the local one and return its state.
@@ -27,18 +27,43 @@ pub(super) enum Order<R = Payload> {
     TakeOver(JsonHandoff),
     /// Like `Ask`, but [`Outcome::Delivered`] precedes a reply that takes a while.
     Deliver(R),
+    /// Like `Ask` or `Deliver`, for a call that can be withdrawn.
+    Call(Terms, R),
+}
+
+/// What a caller sends beside its request. A host of durable actors would take a further field for a part of the request that it drops.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    pub(crate) id: CallId,
+    /// The `VERSION` of the caller's type.
+    pub(crate) version: u16,
+    /// Whether the order stands for `Deliver`.
+    pub(crate) confirms: bool,
+}
+
+/// Tells the attempts of all callers of one actor apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct CallId(pub(crate) u64);
+
+/// Ends a call with [`Outcome::Withdrawn`] if it still waits for its actor.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Withdraw(pub(crate) CallId);
+
+impl Call for Withdraw {
+    type Reply = ();
+    const METHOD: &'static str = "withdraw";
 }
 
 /// An actor's state as release 0.3.0 passes it on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct JsonHandoff {
-    pub(super) fence: u64,
-    pub(super) memory: Option<Value>,
+pub(crate) struct JsonHandoff {
+    pub(crate) fence: u64,
+    pub(crate) memory: Option<Value>,
 }
 
 /// The reply to an [`Order`].
 #[derive(Serialize, Deserialize)]
-pub(super) enum Outcome<R = Payload> {
+pub(crate) enum Outcome<R = Payload> {
     /// The instance's reply.
     Reply(R),
     /// The instance is not here, and the request can be sent again.
@@ -51,30 +76,34 @@ pub(super) enum Outcome<R = Payload> {
     Delivered,
     /// The handler has returned without a reply, so the caller no longer waits for the mailbox. Another outcome follows.
     Deferred,
+    /// The actor has not got the request, and never will.
+    Withdrawn,
 }
 
 impl<R> Order<R> {
-    pub(super) fn map<T>(self, convert: fn(R) -> T) -> Order<T> {
+    pub(crate) fn map<T>(self, convert: fn(R) -> T) -> Order<T> {
         match self {
             Self::Ask(request) => Order::Ask(convert(request)),
             Self::GiveUp(node) => Order::GiveUp(node),
             Self::TakeOver(handoff) => Order::TakeOver(handoff),
             Self::Deliver(request) => Order::Deliver(convert(request)),
+            Self::Call(terms, request) => Order::Call(terms, convert(request)),
         }
     }
 
-    pub(super) fn with_borrowed_request(&self) -> Order<&R> {
+    pub(crate) fn with_borrowed_request(&self) -> Order<&R> {
         match self {
             Self::Ask(request) => Order::Ask(request),
             Self::GiveUp(node) => Order::GiveUp(node.clone()),
             Self::TakeOver(handoff) => Order::TakeOver(handoff.clone()),
             Self::Deliver(request) => Order::Deliver(request),
+            Self::Call(terms, request) => Order::Call(*terms, request),
         }
     }
 }
 
 impl<R> Outcome<R> {
-    pub(super) fn map<T>(self, convert: fn(R) -> T) -> Outcome<T> {
+    pub(crate) fn map<T>(self, convert: fn(R) -> T) -> Outcome<T> {
         match self {
             Self::Reply(reply) => Outcome::Reply(convert(reply)),
             Self::Elsewhere => Outcome::Elsewhere,
@@ -82,19 +111,20 @@ impl<R> Outcome<R> {
             Self::TakenOver => Outcome::TakenOver,
             Self::Delivered => Outcome::Delivered,
             Self::Deferred => Outcome::Deferred,
+            Self::Withdrawn => Outcome::Withdrawn,
         }
     }
 }
 
 /// Asks for permission to start an instance.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(crate) struct Claim {
     /// The digest of the claimant's group. If it differs, the claimant may not be asking the node that has the state.
-    pub(super) group: u64,
-    pub(super) version: u16,
+    pub(crate) group: u64,
+    pub(crate) version: u16,
     /// The claimant, and the number of this claim. Release 0.4.0 sends none, and knows no votes about silent hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) from: Option<(Participant, u64)>,
+    pub(crate) from: Option<(Participant, u64)>,
 }
 
 impl Call for Claim {
@@ -104,8 +134,8 @@ impl Call for Claim {
 
 /// Asks the host to claim parked state.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) fence: u64,
+pub(crate) struct Offer {
+    pub(crate) fence: u64,
 }
 
 impl Call for Offer {
@@ -115,8 +145,8 @@ impl Call for Offer {
 
 /// Confirms that the sender has taken over parked state.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Release {
-    pub(super) fence: u64,
+pub(crate) struct Release {
+    pub(crate) fence: u64,
 }
 
 impl Call for Release {
@@ -136,6 +166,10 @@ mod tests {
         assert_eq!(serde_json::to_string(&orders).unwrap(), r#"[{"Ask":7},{"Deliver":7}]"#);
         let outcomes = [Outcome::Reply(7), Outcome::Elsewhere, Outcome::Delivered, Outcome::Deferred];
         assert_eq!(serde_json::to_string(&outcomes).unwrap(), r#"[{"Reply":7},"Elsewhere","Delivered","Deferred"]"#);
+        let call = Order::Call(Terms { id: CallId(1), version: 2, confirms: true }, 7);
+        assert_eq!(serde_json::to_string(&call).unwrap(), r#"{"Call":[{"id":1,"version":2,"confirms":true},7]}"#);
+        assert_eq!(serde_json::to_string(&Outcome::<u8>::Withdrawn).unwrap(), r#""Withdrawn""#);
+        assert_eq!(encode(&Withdraw(CallId(7))), &b"\x07"[..]);
     }
 
     #[test]
@@ -151,7 +185,7 @@ mod tests {
 
 /// Passes on a silence that a stopping node has witnessed, or only asks whether the receiver lives. The reply says whether it stays.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Inherit(pub(super) Option<Testimony>);
+pub(crate) struct Inherit(pub(crate) Option<Testimony>);
 
 impl Call for Inherit {
     type Reply = bool;

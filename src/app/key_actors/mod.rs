@@ -17,6 +17,7 @@
 //! | `observed` | records what the application's actor does |
 //! | `messages` | the messages to an instance's host |
 //! | `route`, `attempt` | routes requests to an instance |
+//! | `intake` | limits, withdraws and answers the calls at a host |
 //! | `host` | the local keys of one actor type |
 //! | `service` | registers an actor type, and handles its messages |
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
@@ -36,6 +37,7 @@ mod handle;
 mod host;
 mod hosting;
 mod instance;
+mod intake;
 mod legacy;
 mod messages;
 mod mover;
@@ -51,4 +53,12 @@ pub use self::{
     actor::{Activation, KeyActor},
     handle::KeyActorHandle,
 };
-pub(crate) use self::{attempt::Unanswered, service::ActorType};
+pub(crate) use self::{
+    attempt::Unanswered,
+    intake::{Admission, Intake, Outcomes, Wishes, only},
+    messages::{Claim, Offer, Order, Outcome, Release, Terms, Withdraw},
+    payload::Payload,
+    protocol::Protocol,
+    route::Route,
+    service::ActorType,
+};

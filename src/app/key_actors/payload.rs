@@ -12,19 +12,23 @@ use tokio::sync::oneshot;
 const ONE_TYPE: &str = "a payload returns to the actor type that has made it";
 
 /// A request, reply, message or state. It never passes from a caller to a host, whose types may differ even on one node.
-pub(super) struct Payload(Box<dyn Any + Send>);
+pub(crate) struct Payload(Box<dyn Any + Send>);
 
 impl Payload {
-    pub(super) fn new<T: Any + Send>(value: T) -> Self {
+    pub(crate) fn new<T: Any + Send>(value: T) -> Self {
         Self(Box::new(value))
     }
 
-    pub(super) fn downcast<T: Any>(self) -> T {
+    pub(crate) fn downcast<T: Any>(self) -> T {
         *self.0.downcast().expect(ONE_TYPE)
     }
 
-    pub(super) fn downcast_ref<T: Any>(&self) -> &T {
+    pub(crate) fn downcast_ref<T: Any>(&self) -> &T {
         self.0.downcast_ref().expect(ONE_TYPE)
+    }
+
+    pub(crate) fn downcast_mut<T: Any>(&mut self) -> &mut T {
+        self.0.downcast_mut().expect(ONE_TYPE)
     }
 }
 

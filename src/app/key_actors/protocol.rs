@@ -1,6 +1,7 @@
 //! What a caller needs to know of an actor type, as a value. A program that only calls an actor does not compile its handlers.
 
 use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     actor::KeyActor,
@@ -18,53 +19,64 @@ use crate::{
     provider::MessageType,
 };
 
-pub(super) struct Protocol {
+pub(crate) struct Protocol {
     /// Orders have the name and the version of their actor type.
-    pub(super) orders: MessageType<Outcome>,
+    pub(crate) orders: MessageType<Outcome>,
+    /// The `VERSION` of a durable type. Its orders all have version 1, so that calls reach any host during a deployment.
+    pub(crate) durable_version: Option<u16>,
     encode_order: fn(Order<&Payload>, Accepted, usize) -> Result<Bytes, String>,
 }
 
+/// The bounds on requests and replies.
+pub(crate) trait Carried: Serialize + DeserializeOwned + Send + 'static {}
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> Carried for T {}
+
 impl Protocol {
-    pub(super) fn of<A: KeyActor>() -> &'static Self {
+    pub(crate) fn of<A: KeyActor>() -> &'static Self {
         &const {
-            let orders = MessageType::new(A::NAME, A::VERSION, A::REPEATABLE, decode_outcome::<A>);
-            Self { orders, encode_order: encode_order::<A> }
+            let orders = MessageType::new(A::NAME, A::VERSION, A::REPEATABLE, decode_outcome::<A::Reply>);
+            Self { orders, durable_version: None, encode_order: encode_order::<A::Request> }
         }
     }
 
-    pub(super) fn name(&self) -> &'static str {
+    pub(crate) const fn durable<Request: Carried, Reply: Carried>(name: &'static str, version: u16) -> Self {
+        let orders = MessageType::new(name, 1, false, decode_outcome::<Reply>);
+        Self { orders, durable_version: Some(version), encode_order: encode_order::<Request> }
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
         self.orders.name
     }
 
-    pub(super) fn version(&self) -> u16 {
+    pub(crate) fn version(&self) -> u16 {
         self.orders.version
     }
 
-    pub(super) fn is_repeatable(&self) -> bool {
+    pub(crate) fn is_repeatable(&self) -> bool {
         self.orders.is_repeatable
     }
 
-    pub(super) fn service_id(&self) -> ServiceId {
+    pub(crate) fn service_id(&self) -> ServiceId {
         ServiceId { name: format!("actor/{}", self.name()), version: self.version() }
     }
 
-    pub(super) fn task_id(&self, key: &Key) -> TaskId {
+    pub(crate) fn task_id(&self, key: &Key) -> TaskId {
         TaskId { service: self.service_id().to_string(), key: key.clone() }
     }
 
     /// Encodes `order` so that every member can read it.
-    pub(super) fn encode(&self, client: &Client, order: &Order) -> Result<Bytes, MessageError> {
-        client
-            .encode_with(&|accepted, bytes_max| (self.encode_order)(order.with_borrowed_request(), accepted, bytes_max))
+    pub(crate) fn encode(&self, client: &Client, order: Order<&Payload>) -> Result<Bytes, MessageError> {
+        client.encode_with(&|accepted, bytes_max| (self.encode_order)(order.clone(), accepted, bytes_max))
     }
 }
 
-fn encode_order<A: KeyActor>(order: Order<&Payload>, accepted: Accepted, bytes_max: usize) -> Result<Bytes, String> {
-    let order = order.map(Payload::downcast_ref::<A::Request>);
-    message::encode_as::<Order<A::Request>>(&order, accepted, bytes_max)
+fn encode_order<R: Carried>(order: Order<&Payload>, accepted: Accepted, bytes_max: usize) -> Result<Bytes, String> {
+    let order = order.map(Payload::downcast_ref::<R>);
+    message::encode_as::<Order<R>>(&order, accepted, bytes_max)
 }
 
-fn decode_outcome<A: KeyActor>(encoded: &[u8]) -> Result<Result<Outcome, String>, String> {
-    let result: Result<Outcome<A::Reply>, String> = message::decode(encoded)?;
+fn decode_outcome<R: Carried>(encoded: &[u8]) -> Result<Result<Outcome, String>, String> {
+    let result: Result<Outcome<R>, String> = message::decode(encoded)?;
     Ok(result.map(|outcome| outcome.map(Payload::new)))
 }

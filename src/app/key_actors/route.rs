@@ -1,32 +1,47 @@
 //! Routes requests to the actor of a key.
 
-use std::pin::pin;
+use std::{
+    pin::pin,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    attempt::{self, Delivery, Unanswered},
-    messages::{Order, Outcome},
+    attempt::{self, Delivery, Sent, Unanswered},
+    messages::{CallId, Order, Outcome, Terms},
     payload::Payload,
     protocol::Protocol,
 };
 use crate::{
     app::services::{Retry, deadlock},
     client::{Client, MessageError},
-    core::{membership::MemberState, services::Group},
+    core::{
+        membership::{Capability, MemberState},
+        services::Group,
+    },
     key::{Key, NodeName},
     request::Undelivered,
     route_error::{Attempt, AttemptError, RouteError, retry_after},
 };
 
+/// A call to a durable actor that still waits is withdrawn this long before its timeout, so that it ends with a known outcome.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(2);
+
 /// One call to an actor.
-pub(super) struct Route<'a> {
-    pub(super) protocol: &'static Protocol,
-    pub(super) client: &'a Client,
-    pub(super) key: &'a Key,
+pub(crate) struct Route<'a> {
+    pub(crate) protocol: &'static Protocol,
+    pub(crate) client: &'a Client,
+    pub(crate) key: &'a Key,
     /// Whether a reply ends the call. After any other one, the request is repeated.
-    pub(super) is_final: &'a (dyn Fn(&Payload) -> bool + Sync),
+    pub(crate) is_final: &'a (dyn Fn(&Payload) -> bool + Sync),
 }
 
 /// What is known of a call when it times out.
@@ -39,19 +54,27 @@ struct Progress {
 
 impl Route<'_> {
     /// Sends `request`. The future is boxed, so that it is compiled in this crate.
-    pub(super) fn ask(&self, request: Payload) -> BoxFuture<'_, Result<Payload, Unanswered>> {
+    pub(crate) fn ask(&self, request: Payload) -> BoxFuture<'_, Result<Payload, Unanswered>> {
         Box::pin(self.ask_within_timeout(request))
     }
 
     async fn ask_within_timeout(&self, request: Payload) -> Result<Payload, Unanswered> {
         let context = &self.client.shared().context;
+        let limit = context.config.request_patience;
+        let margin =
+            if self.protocol.durable_version.is_some() { WITHDRAWAL_TIME.min(limit / 5) } else { Duration::ZERO };
         let mut progress = Progress::default();
-        let asked = Box::pin(self.ask_host(request, &mut progress));
-        let error = match context
-            .stop
-            .run_until_cancelled(tokio::time::timeout(context.config.request_patience, asked))
-            .await
-        {
+        let expiring = CancellationToken::new();
+        let asked = async {
+            let mut asked = Box::pin(self.ask_host(request, &mut progress, &expiring));
+            let result = timeout(limit - margin, &mut asked).await;
+            if result.is_ok() || margin.is_zero() {
+                return result;
+            }
+            expiring.cancel();
+            timeout(margin, asked).await
+        };
+        let error = match context.stop.run_until_cancelled(asked).await {
             Some(Ok(Ok(reply))) => return Ok(reply),
             Some(Ok(Err(error))) => error,
             Some(Err(_)) => failed(self.key, progress.attempts),
@@ -60,13 +83,18 @@ impl Route<'_> {
         Err(Unanswered { error, may_have_acted: progress.may_have_acted })
     }
 
-    /// Follows the actor until it replies.
-    async fn ask_host(&self, request: Payload, progress: &mut Progress) -> Result<Payload, MessageError> {
+    /// Follows the actor until it replies, or until the call is `expiring` and known not to have run.
+    async fn ask_host(
+        &self,
+        request: Payload,
+        progress: &mut Progress,
+        expiring: &CancellationToken,
+    ) -> Result<Payload, MessageError> {
         let shared = self.client.shared();
+        self.client.pass_barrier().await?;
         let attempts = &mut progress.attempts;
         let mut retry = Retry::default();
-        let mut order = Order::Ask(request);
-        loop {
+        while !expiring.is_cancelled() {
             let group = attempt::group(self.protocol, self.client);
             let Some(node) = group.hosts(self.key).next() else {
                 self.check_type(&group)?;
@@ -86,26 +114,22 @@ impl Route<'_> {
                 key: self.key,
                 deferred: Notify::new(),
             };
-            let confirms = delivery.has_window() || (deadlock::is_in_task() && !group.legacy.contains(node));
-            order = match order {
-                Order::Ask(request) if confirms => Order::Deliver(request),
-                Order::Deliver(request) if !confirms => Order::Ask(request),
-                order => order,
-            };
+            let id = group.view.supports(node, Capability::WITHDRAWALS).then(|| CallId(shared.context.next_call_id()));
+            let encoded = self.protocol.encode(self.client, self.order(&delivery, id, &request))?;
             note(attempts, node, AttemptError::Timeout);
-            let encoded = self.protocol.encode(self.client, &order)?;
-            let sent = pin!(delivery.send(encoded));
-            let target = || (node.clone(), self.protocol.task_id(self.key));
-            let is_deferred = pin!(delivery.deferred.notified());
-            progress.may_have_acted = true;
-            let outcome =
-                match deadlock::watch(shared, target, select(sent, is_deferred)).await.map_err(MessageError::Cycle)? {
-                    Either::Left((outcome, _)) => outcome,
-                    // Another task may send this reply, whatever the actor waits for.
-                    Either::Right(((), sent)) => sent.await,
-                };
+            let acted_before = std::mem::replace(&mut progress.may_have_acted, true);
+            let outcome = match self.attempt(&delivery, id, encoded, expiring).await {
+                Ok(outcome) => outcome,
+                Err(Unanswered { error, may_have_acted }) => {
+                    progress.may_have_acted = acted_before || may_have_acted;
+                    return Err(error);
+                }
+            };
             match outcome {
                 Ok(Ok(Outcome::Reply(reply))) if (self.is_final)(&reply) => return Ok(reply),
+                Ok(Ok(Outcome::Withdrawn)) => {
+                    note(attempts, node, AttemptError::Refused("the actor was busy until the timeout".to_owned()));
+                }
                 Ok(Ok(_)) => note(attempts, node, AttemptError::Refused("the actor is moving".to_owned())),
                 // The node has restarted without this actor type.
                 Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) if group.legacy.is_empty() => {}
@@ -121,7 +145,72 @@ impl Route<'_> {
                 }
             }
             progress.may_have_acted = self.protocol.is_repeatable();
-            retry.pause(shared).await;
+            expiring.run_until_cancelled(retry.pause(shared)).await;
+        }
+        Err(failed(self.key, std::mem::take(attempts)))
+    }
+
+    fn order<'a>(&self, delivery: &Delivery<'_>, id: Option<CallId>, request: &'a Payload) -> Order<&'a Payload> {
+        let is_legacy = delivery.group.legacy.contains(delivery.node);
+        let confirms = delivery.has_window() || (deadlock::is_in_task() && !is_legacy);
+        let version = self.protocol.durable_version.unwrap_or(self.protocol.version());
+        match id {
+            Some(id) => Order::Call(Terms { id, version, confirms }, request),
+            None if confirms => Order::Deliver(request),
+            None => Order::Ask(request),
+        }
+    }
+
+    /// Sends an order once.
+    ///
+    /// # Errors
+    /// The call is part of a cycle. With an `id`, it has been withdrawn. One that had started keeps waiting, because another call of
+    /// the cycle has not.
+    async fn attempt(
+        &self,
+        delivery: &Delivery<'_>,
+        id: Option<CallId>,
+        order: Bytes,
+        expiring: &CancellationToken,
+    ) -> Result<Sent, Unanswered> {
+        let is_sent = AtomicBool::new(false);
+        let send = async {
+            is_sent.store(true, Relaxed);
+            let withdrawal = async {
+                expiring.cancelled().await;
+                delivery.withdraw(id).await
+            };
+            tokio::select! {
+                biased;
+                sent = delivery.send(order) => sent,
+                never = withdrawal => match never {},
+            }
+        };
+        let found = OnceLock::new();
+        let found = &found;
+        let on_cycle = |cycle: String| async move {
+            if id.is_none() {
+                return cycle;
+            }
+            let _ = found.set(cycle);
+            match delivery.withdraw(id).await {}
+        };
+        let target = || (delivery.node.clone(), self.protocol.task_id(self.key));
+        let send = pin!(send);
+        let is_deferred = pin!(delivery.deferred.notified());
+        let sent = match deadlock::watch_with(self.client.shared(), target, select(send, is_deferred), on_cycle).await {
+            Ok(Either::Left((sent, _))) => sent,
+            // Another task may send this reply, whatever the actor waits for.
+            Ok(Either::Right(((), send))) => send.await,
+            Err(cycle) => {
+                return Err(Unanswered { error: MessageError::Cycle(cycle), may_have_acted: is_sent.load(Relaxed) });
+            }
+        };
+        match (&sent, found.get()) {
+            (Ok(Ok(Outcome::Withdrawn)), Some(cycle)) => {
+                Err(Unanswered { error: MessageError::Cycle(cycle.clone()), may_have_acted: false })
+            }
+            _ => Ok(sent),
         }
     }
 

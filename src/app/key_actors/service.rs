@@ -1,11 +1,8 @@
 //! Registers an actor type with its node, and handles the messages of callers and other hosts.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures::{
-    FutureExt, StreamExt,
-    stream::{self, BoxStream},
-};
+use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 
 use super::{
@@ -14,7 +11,8 @@ use super::{
     driver::Driver,
     host::Host,
     instance::Delivery,
-    messages::{Claim, Offer, Order, Outcome, Release, TOO_MANY_CALLS},
+    intake::{Admission, Outcomes, Wishes, only},
+    messages::{Claim, Offer, Order, Outcome, Release, Withdraw},
     payload::Payload,
 };
 use crate::{
@@ -27,13 +25,8 @@ use crate::{
         services::handoff::{MeetingRule, Place, Verdict, Vote},
     },
     key::Key,
-    provider::{BoxError, Handlers},
-    runtime::context::ACTOR_CALLS_MAX,
-    world::Step,
+    provider::Handlers,
 };
-
-/// A reply that takes longer is preceded by [`Outcome::Delivered`].
-const QUICK_REPLY: Duration = Duration::from_millis(5);
 
 /// An actor type before its node starts.
 pub(crate) struct ActorType {
@@ -61,11 +54,12 @@ impl Service for ActorType {
             let order = behavior.decode_order(text)?;
             let outcomes = match linked(&link) {
                 Ok(host) => host.on_order(key, order),
-                Err(_) => stream::iter([Ok(Outcome::Elsewhere)]).boxed(),
+                Err(_) => only(Ok(Outcome::Elsewhere)),
             };
             let behavior = behavior.clone();
             Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
         });
+        let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
         let handlers = serve(handlers, service, &self.link, Host::on_offer);
         let handlers = serve(handlers, service, &self.link, Host::on_inherit);
@@ -86,51 +80,29 @@ impl Service for ActorType {
 }
 
 impl Host {
-    fn on_order(self: Arc<Self>, key: Key, order: Order) -> BoxStream<'static, Result<Outcome, BoxError>> {
-        let only = |outcome| stream::iter([outcome]).boxed();
-        let outcomes = async move {
-            let (request, confirms) = match order {
-                Order::Ask(request) => (request, false),
-                Order::Deliver(request) => (request, true),
-                Order::GiveUp(to) => return only(Ok(self.on_give_up(&key, to).boxed().await)),
-                Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
-            };
-            let Ok(permit) = self.home.shared.context.services.actor_calls.clone().try_acquire_owned() else {
-                return only(Err(format!("{TOO_MANY_CALLS}; the limit is {ACTOR_CALLS_MAX}").into()));
-            };
-            let (handled, mut outcome) = match self.deliver(&key, request).await {
-                Ok(Some(delivery)) => {
-                    (delivery.handled(), self.outcome_of(delivery).inspect(move |_| drop(permit)).boxed())
-                }
-                Ok(None) => return only(Ok(Outcome::Elsewhere)),
-                Err(error) => return only(Err(error.into())),
-            };
-            if !confirms {
-                return only(outcome.await);
-            }
-            if let Ok(outcome) = tokio::time::timeout(QUICK_REPLY, &mut outcome).await {
-                return only(outcome);
-            }
-            let rest = async move {
-                tokio::select! {
-                    biased;
-                    outcome = &mut outcome => only(outcome),
-                    () = handled => only(Ok(Outcome::Deferred)).chain(outcome.into_stream()).boxed(),
-                }
-            };
-            only(Ok(Outcome::Delivered)).chain(rest.flatten_stream()).boxed()
+    fn on_order(self: Arc<Self>, key: Key, order: Order) -> Outcomes {
+        let (request, wishes) = match order {
+            Order::Ask(request) => (request, Wishes { id: None, confirms: false }),
+            Order::Deliver(request) => (request, Wishes { id: None, confirms: true }),
+            Order::Call(terms, request) => (request, Wishes { id: Some(terms.id), confirms: terms.confirms }),
+            Order::GiveUp(to) => return async move { Ok(self.on_give_up(&key, to).await) }.into_stream().boxed(),
+            Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
         };
-        outcomes.flatten_stream().boxed()
+        self.intake.clone().answer(key.clone(), wishes, self.admit(key, request).boxed())
     }
 
-    async fn outcome_of(self: Arc<Self>, delivery: Delivery) -> Result<Outcome, BoxError> {
-        let outcome = delivery.outcome().await;
-        if matches!(outcome, Ok(Outcome::Reply(_)))
-            && let Some(delay) = self.home.shared.context.world.before(Step::Reply(self.protocol.name()))
-        {
-            delay.await;
+    async fn admit(self: Arc<Self>, key: Key, request: Payload) -> Admission {
+        match self.deliver(&key, request).await {
+            Ok(Some(delivery)) => {
+                Admission::Taken { handled: delivery.handled().boxed(), outcome: delivery.outcome().boxed() }
+            }
+            Ok(None) => Admission::Refused(Ok(Outcome::Elsewhere)),
+            Err(error) => Admission::Refused(Err(error.into())),
         }
-        outcome
+    }
+
+    async fn on_withdraw(self: Arc<Self>, key: Key, Withdraw(id): Withdraw) {
+        self.intake.withdraw(key, id);
     }
 
     /// Passes `request` to the instance, which is started if necessary. Returns `None` if it is not here.

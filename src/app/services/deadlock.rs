@@ -154,6 +154,16 @@ pub(crate) async fn watch<T>(
     target: impl FnOnce() -> (NodeName, TaskId),
     wait: impl Future<Output = T>,
 ) -> Result<T, String> {
+    watch_with(shared, target, wait, std::future::ready).await
+}
+
+/// Like [`watch`], but a cycle through other tasks is passed to `on_cycle`. The wait continues until that returns the error.
+pub(crate) async fn watch_with<T, F: Future<Output = String>>(
+    shared: &Arc<Shared>,
+    target: impl FnOnce() -> (NodeName, TaskId),
+    wait: impl Future<Output = T>,
+    on_cycle: impl FnOnce(String) -> F,
+) -> Result<T, String> {
     let Ok(task) = CURRENT.try_with(Arc::clone) else { return Ok(wait.await) };
     let (node, target) = target();
     let edge = Edge { serial: task.waits.serial.fetch_add(1, Ordering::Relaxed), node, target };
@@ -162,10 +172,11 @@ pub(crate) async fn watch<T>(
     }
     let recorded = Recorded(&task.waits, (task.id.clone(), edge.serial));
     task.waits.edges().insert(recorded.1.clone(), edge.clone());
+    let deadlocked = async { on_cycle(task.describe(&task.deadlocked(&edge).await)).await };
     tokio::select! {
         biased;
         output = wait => Ok(output),
-        cycle = Box::pin(task.deadlocked(&edge)) => Err(task.describe(&cycle)),
+        error = Box::pin(deadlocked) => Err(error),
     }
 }
 

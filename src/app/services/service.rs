@@ -33,6 +33,8 @@ pub(crate) struct Home {
     pub(crate) waits: Arc<deadlock::Waits>,
     pub(crate) handoff_timeout: Duration,
     pub(crate) grace_period: Duration,
+    /// The application's own values, each in an `Arc`.
+    pub(crate) resources: Arc<http::Extensions>,
 }
 
 impl Home {

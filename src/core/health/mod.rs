@@ -12,6 +12,7 @@ mod queues;
 mod replicas;
 mod report;
 mod requests;
+mod stores;
 mod zones;
 
 pub use self::{
@@ -43,6 +44,7 @@ pub(crate) fn diagnose(
     let replicas = replicas::diagnose(view.me(), responses);
     let is_repairing = replicas.iter().any(|finding| matches!(finding.severity, Severity::Error | Severity::Pending));
     let mut findings = members::diagnose(view, responses, is_repairing);
+    findings.extend(stores::diagnose(view));
     findings.extend(requests::diagnose(service, origin_problems));
     findings.extend(replicas);
     findings.extend(zones::diagnose(view, responses, spread));

@@ -41,6 +41,10 @@ impl Capability<'static> {
     pub(crate) const SILENCES: Self = Self("silences");
     /// Replays the keys that a member of a cache has missed, and copies values in batches. Only a node with services announces it.
     pub(crate) const KEY_LOGS: Self = Self("key-logs");
+    /// Lets a caller withdraw a call that waits for an actor. Only a node with services announces it.
+    pub(crate) const WITHDRAWALS: Self = Self("withdrawals");
+    /// Places durable actors by the [reports](super::StoreReport) about their stores. Only a node with services announces it.
+    pub(crate) const STORES: Self = Self("stores");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];

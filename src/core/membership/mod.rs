@@ -53,6 +53,7 @@ mod seeds;
 mod serves;
 mod services;
 mod settings;
+mod store_report;
 mod suspicions;
 mod view;
 
@@ -73,6 +74,7 @@ pub(crate) use self::{
     serves::Serves,
     services::{ServiceId, Services},
     settings::{SharedSettings, is_origin_setting},
+    store_report::{StoreRank, StoreReport},
     suspicions::{Detection, Suspicions, detection_time_max, heartbeat_interval_max},
 };
 pub use self::{

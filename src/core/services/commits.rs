@@ -62,6 +62,11 @@ impl<C> Commits<C> {
         self.epoch
     }
 
+    /// Returns the latest version that the store has shown.
+    pub(crate) fn version(&self) -> u64 {
+        self.next.expected
+    }
+
     /// Returns whether the state of `epoch` has no unsaved change.
     pub(crate) fn is_saved(&self, epoch: Epoch) -> bool {
         epoch == self.epoch && !self.is_writing && self.next.change.is_none()

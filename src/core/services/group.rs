@@ -5,7 +5,7 @@ use std::{hash::Hasher, sync::Arc};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use super::handoff::Place;
+use super::{handoff::Place, stores::Stores};
 use crate::{
     core::membership::{Capability, Member, MemberState, ServiceId, View},
     key::{Key, NodeName},
@@ -35,9 +35,26 @@ pub(crate) struct Group {
     pub(crate) legacy: Vec<NodeName>,
     /// Equal on two nodes if they see the same participants.
     pub(crate) digest: u64,
+    /// Equal on two nodes if they also see the same hosts.
+    pub(crate) placement: u64,
+    /// Empty unless the service is a durable actor type.
+    pub(crate) stores: Stores,
+    /// Whether all participants place actors by those reports.
+    pub(crate) respects_stores: bool,
     /// The members that are out of hosting. It is empty if that would leave no host, or if a member would not respect it.
     excused: Vec<NodeName>,
     version: u16,
+}
+
+/// How well a participant can host, the best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    Fit,
+    /// Its application has taken it out of hosting.
+    Out,
+    Failing,
+    FailingAndOut,
+    OtherStore,
 }
 
 impl Group {
@@ -55,18 +72,69 @@ impl Group {
             digest.write(&incarnation.to_be_bytes());
             digest.write(&version.to_be_bytes());
         }
-        let has = |participant: &Participant, capability| view.supports(&participant.node, capability);
-        let may_excuse = legacy.is_empty()
-            && participants.iter().all(|it| has(it, Capability::HOSTING))
-            && participants
-                .iter()
-                .any(|it| it.version == id.version && view.is_staying(&it.node) && !has(it, Capability::NO_ACTORS));
-        let excused = participants
-            .iter()
-            .filter(|it| may_excuse && has(it, Capability::NO_ACTORS))
-            .map(|it| it.node.clone())
-            .collect();
-        Self { view, excused, participants, legacy, digest: digest.finish(), version: id.version }
+        let actor = id.name.strip_prefix("actor/");
+        let reports = view.alive().filter_map(|member| {
+            let (_, report) = member.stores().find(|(name, _)| Some(*name) == actor)?;
+            Some((member.name.clone(), report))
+        });
+        let stores = Stores::new(reports);
+        let respects_stores =
+            legacy.is_empty() && participants.iter().all(|it| view.supports(&it.node, Capability::STORES));
+        let mut group = Self {
+            view,
+            participants,
+            legacy,
+            digest: digest.finish(),
+            placement: 0,
+            stores,
+            respects_stores,
+            excused: Vec::new(),
+            version: id.version,
+        };
+        group.excused = group.excuse();
+        for host in group.all_hosts() {
+            digest.write(host.name.as_str().as_bytes());
+            digest.write(&host.weight.to_be_bytes());
+        }
+        group.placement = digest.finish();
+        group
+    }
+
+    /// Lists the participants that do not host. One with another store never does. One whose store fails, or that its application has
+    /// taken out, does only if no better one stays.
+    fn excuse(&self) -> Vec<NodeName> {
+        let nodes = || self.participants.iter().map(|participant| &participant.node);
+        if !self.legacy.is_empty() || !nodes().all(|node| self.view.supports(node, Capability::HOSTING)) {
+            return Vec::new();
+        }
+        let is_staying = |it: &&Participant| it.version == self.version && self.is_candidate(&it.node);
+        let best = self.participants.iter().filter(is_staying).map(|it| self.fitness(&it.node)).min();
+        let worst_host = best.unwrap_or(Fitness::FailingAndOut).min(Fitness::FailingAndOut);
+        nodes().filter(|node| self.fitness(node) > worst_host).cloned().collect()
+    }
+
+    /// Returns whether `node` serves, or will. Release 0.5.0 also counts a member without weight.
+    fn is_candidate(&self, node: &NodeName) -> bool {
+        self.view.is_staying(node) && (!self.respects_stores || self.view.member(node).is_some_and(Member::is_eligible))
+    }
+
+    fn fitness(&self, node: &NodeName) -> Fitness {
+        let is_out = self.view.supports(node, Capability::NO_ACTORS);
+        if self.respects_stores && self.stores.differs(node) {
+            return Fitness::OtherStore;
+        }
+        match (self.respects_stores && self.stores.is_failing(node), is_out) {
+            (false, false) => Fitness::Fit,
+            (false, true) => Fitness::Out,
+            (true, false) => Fitness::Failing,
+            (true, true) => Fitness::FailingAndOut,
+        }
+    }
+
+    /// Returns whether another node takes the actors if this one's store fails.
+    pub(crate) fn has_other_working_store(&self) -> bool {
+        let mut others = self.participants.iter().map(|it| &it.node).filter(|node| *node != self.view.me());
+        self.respects_stores && others.any(|node| self.is_candidate(node) && self.fitness(node) < Fitness::Failing)
     }
 
     /// Returns the participant with this group's own version on `node`.

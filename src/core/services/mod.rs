@@ -6,6 +6,9 @@
 //! | `handoff` | when an actor may start, and with which state |
 //! | `silence` | how long it waits for a host that may only be paused |
 //! | `commits` | when a durable actor saves and replies |
+//! | `stores` | which nodes have a store that may be used |
+//! | `rivalry` | what the hosts of durable actors do while some of them seem dead |
+//! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
 //! | `reload` | when a stale value is served |
 
@@ -13,15 +16,21 @@ mod coherence;
 pub(crate) mod commits;
 mod group;
 pub(crate) mod handoff;
+mod idle;
 mod key_log;
 mod reload;
+mod rivalry;
 mod silence;
+mod stores;
 mod usage;
 
 pub use self::usage::CacheUsage;
 pub(crate) use self::{
     coherence::{Coherence, Invalidated, Replay},
     group::{Group, Participant},
+    idle::IdleTable,
     reload::{Reload, ReloadStep},
+    rivalry::Rivalry,
     silence::{Silences, Testimony},
+    stores::{Rejection, StoreHealth, Stores},
 };

@@ -246,7 +246,7 @@ const COUNTERS: &[Metric] = &[
     ("typed_cache_evictions", "Entries that were dropped for lack of space", |now| {
         of_caches(now, |usage| usage.evictions)
     }),
-    ("actor_state_losses", "Times that key actors lost their state; the log has the reasons", |now| {
+    ("actor_state_losses", "Times that actors lost their state; the log has the reasons", |now| {
         one(now.node.actor_state_losses as usize)
     }),
     ("actor_idle_stops", "Key actors with state that stopped because they were idle", |now| {
@@ -255,6 +255,11 @@ const COUNTERS: &[Metric] = &[
     ("actor_messages_dropped", "Messages that were in a key actor's mailbox when it stopped", |now| {
         exactly(now.node.actor_messages_dropped as f64)
     }),
+    (
+        "actor_fields_dropped",
+        "Requests that a durable actor has handled without a field that the caller had set",
+        |now| exactly(now.node.actor_fields_dropped as f64),
+    ),
     ("actor_restarts", "Restarts of failed actors", |now| {
         by("actor", now.node.actors.iter().map(|actor| (actor.name, actor.restarts as f64)))
     }),

@@ -4,7 +4,7 @@ use std::{
     any::Any,
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -14,7 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     core::{
-        membership::{Capability, ServiceId, Services},
+        membership::{Capability, ServiceId, Services, StoreReport},
         services::{CacheUsage, Group},
     },
     key::Key,
@@ -38,6 +38,9 @@ pub(crate) struct ServiceState {
     pub(crate) actor_state_losses: AtomicU64,
     pub(crate) actor_idle_stops: AtomicU64,
     pub(crate) actor_messages_dropped: AtomicU64,
+    pub(crate) actor_fields_dropped: AtomicU64,
+    /// The id of the next call to an actor. It starts at random, so that callers differ.
+    pub(super) call_ids: OnceLock<AtomicU64>,
     /// The calls that wait for this node's actors.
     pub(crate) actor_calls: Arc<Semaphore>,
     pub(crate) is_hosting: AtomicBool,
@@ -48,6 +51,7 @@ pub(crate) struct ServiceState {
     /// Limits the requests that queue at other nodes, by actor type and key.
     pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
+    stores: Mutex<BTreeMap<&'static str, StoreReport>>,
 }
 
 /// A cache of any type.
@@ -66,6 +70,9 @@ impl Default for ServiceState {
             actor_state_losses: AtomicU64::new(0),
             actor_idle_stops: AtomicU64::new(0),
             actor_messages_dropped: AtomicU64::new(0),
+            actor_fields_dropped: AtomicU64::new(0),
+            call_ids: OnceLock::new(),
+            stores: Mutex::default(),
             actor_calls: Arc::new(Semaphore::new(ACTOR_CALLS_MAX)),
             is_hosting: AtomicBool::new(true),
             idle_types: Mutex::default(),
@@ -82,7 +89,14 @@ impl ServiceState {
         let idle_types = self.idle_types.lock().expect("no panic under this lock").clone();
         let idle = idle_types.into_iter().map(|(service, claims)| service.idle_capability(claims));
         let excused = (!self.is_hosting.load(Ordering::Relaxed)).then(|| Capability::NO_ACTORS.0.to_owned());
-        self.announced.capabilities().chain(idle).chain(excused)
+        let stores = if self.announced.is_previous_release { BTreeMap::new() } else { self.stores().clone() };
+        let stores = stores.into_iter().map(|(actor, report)| report.capability(actor));
+        self.announced.capabilities().chain(idle).chain(excused).chain(stores)
+    }
+
+    /// Returns what the node announces about the store of each durable type.
+    pub(crate) fn stores(&self) -> MutexGuard<'_, BTreeMap<&'static str, StoreReport>> {
+        self.stores.lock().expect("no panic under this lock")
     }
 
     pub(crate) fn caches(&self) -> MutexGuard<'_, BTreeMap<ServiceId, RunningCache>> {

@@ -74,9 +74,21 @@ async fn identities_differ_between_tables(server: &Postgres) {
 }
 
 async fn rows_of_0_5_0_open_unchanged(server: &Postgres) {
-    #[derive(serde::Serialize, serde::Deserialize)]
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
     struct Account {
         balance: u64,
+    }
+
+    impl datad_gossip::Durable for Account {
+        const NAME: &str = "account";
+        type Id = u64;
+        type Request = u64;
+        type Reply = u64;
+
+        async fn handle(&mut self, amount: u64, _: &datad_gossip::durable_actors::Context) -> anyhow::Result<u64> {
+            self.balance += amount;
+            Ok(self.balance)
+        }
     }
 
     let url = database(server, "released").await;
@@ -91,7 +103,10 @@ async fn rows_of_0_5_0_open_unchanged(server: &Postgres) {
     }
     assert_eq!(store.load(&account(3)).await.unwrap(), Stored { version: 2, state: None });
     assert_conflict(store.save(&account(3), 0, "x".into()).await);
-    assert_eq!(store.save(&account(3), 2, "x".into()).await.unwrap(), 3);
+    let cluster = crate::durable::host::<Account>(store).await;
+    for (number, balance) in [(1, 6), (2, 1_000_001), (3, 1)] {
+        assert_eq!(cluster.client(0).durable::<Account>(&number).ask(1).await, Ok(balance));
+    }
 }
 
 async fn a_connection_limit_fails_no_call(server: &Postgres) {

@@ -1,0 +1,151 @@
+//! What a host needs of a durable type. An application compiles this for each of its types, but not the host.
+
+use std::{cmp::Ordering, marker::PhantomData, time::Duration};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    definition::{Context, Durable, DurableError},
+    record::{OldState, Snapshot},
+};
+use crate::{
+    app::{
+        encoding::{
+            message::{self, Accepted},
+            size,
+            value::{self, Format},
+        },
+        key_actors::{Order, Outcome, Payload, Protocol},
+    },
+    provider::{BoxError, reply_line},
+};
+
+/// What the caller's node gets.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Response<R = Payload> {
+    pub(super) result: Result<R, DurableError>,
+    /// Whether the call has only read a state that has turned out to be outdated.
+    pub(super) should_repeat: bool,
+}
+
+/// The constants of a [`Durable`] type.
+#[derive(Clone, Copy)]
+pub(super) struct Settings {
+    pub(super) protocol: &'static Protocol,
+    pub(super) version: u16,
+    pub(super) confirms_reads: bool,
+    pub(super) idle: Duration,
+    pub(super) idle_bytes_max: u64,
+    pub(super) handler_timeout: Option<Duration>,
+}
+
+/// A [`Durable`] type without its types. Each [`Payload`] is a state, unless it is named otherwise.
+pub(super) trait Behavior: Send + Sync {
+    /// Also returns the path of a field that this type's request lacks.
+    fn decode_order(&self, encoded: &[u8]) -> Result<(Order, Option<String>), String>;
+    /// A reply is a [`Response`].
+    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8>;
+    /// Returns the state of a stored record, or the default.
+    fn load(&self, record: Option<&[u8]>) -> anyhow::Result<Payload>;
+    fn snapshot(&self, state: &Payload) -> Result<Snapshot, String>;
+    fn decode(&self, encoded: &[u8]) -> Result<Payload, String>;
+    /// See [`Snapshot::update`].
+    fn update(&self, snapshot: &mut Snapshot, state: &Payload) -> Result<Option<Bytes>, String>;
+    fn decoded_bytes(&self, state: &Payload) -> usize;
+    /// Returns the reply.
+    fn handle<'a>(
+        &self,
+        state: &'a mut Payload,
+        request: Payload,
+        context: &'a Context,
+    ) -> BoxFuture<'a, anyhow::Result<Payload>>;
+}
+
+pub(super) struct Typed<D>(pub(super) PhantomData<fn() -> D>);
+
+impl Settings {
+    pub(super) fn of<D: Durable>() -> Self {
+        Self {
+            protocol: protocol::<D>(),
+            version: D::VERSION,
+            confirms_reads: D::CONFIRM_READS,
+            idle: D::IDLE,
+            idle_bytes_max: D::IDLE_BYTES_MAX,
+            handler_timeout: D::HANDLER_TIMEOUT,
+        }
+    }
+}
+
+pub(super) fn protocol<D: Durable>() -> &'static Protocol {
+    &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, D::VERSION) }
+}
+
+impl Response {
+    pub(super) fn into_outcome(self) -> Outcome {
+        Outcome::Reply(Payload::new(self))
+    }
+
+    fn typed<R: 'static>(untyped: Payload) -> Response<R> {
+        let Self { result, should_repeat } = untyped.downcast();
+        Response { result: result.map(Payload::downcast), should_repeat }
+    }
+}
+
+impl<D: Durable> Behavior for Typed<D> {
+    fn decode_order(&self, encoded: &[u8]) -> Result<(Order, Option<String>), String> {
+        let order: Order<D::Request> = message::decode(encoded)?;
+        let borrowed = order.with_borrowed_request();
+        let again = if message::is_cbor(encoded) {
+            Format::Cbor.encode(&borrowed).ok()
+        } else {
+            serde_json::to_vec(&borrowed).ok().map(Bytes::from)
+        };
+        let dropped = again.and_then(|again| message::dropped_field(encoded, &again));
+        Ok((order.map(Payload::new), dropped))
+    }
+
+    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8> {
+        reply_line(outcome.map(|outcome| outcome.map(Response::typed::<D::Reply>)), accepted)
+    }
+
+    fn load(&self, record: Option<&[u8]>) -> anyhow::Result<Payload> {
+        let Some(record) = record else { return Ok(Payload::new(D::default())) };
+        let old = OldState::parse(record)?;
+        let state: D = match old.version().cmp(&D::VERSION) {
+            Ordering::Less => D::migrate(&old)?,
+            Ordering::Equal => old.decode()?,
+            Ordering::Greater => {
+                anyhow::bail!("it has version {}, but this node knows only {}", old.version(), D::VERSION)
+            }
+        };
+        Ok(Payload::new(state))
+    }
+
+    fn snapshot(&self, state: &Payload) -> Result<Snapshot, String> {
+        Snapshot::of(state.downcast_ref::<D>())
+    }
+
+    fn decode(&self, encoded: &[u8]) -> Result<Payload, String> {
+        value::decode::<D>(encoded).map(Payload::new)
+    }
+
+    fn update(&self, snapshot: &mut Snapshot, state: &Payload) -> Result<Option<Bytes>, String> {
+        snapshot.update(D::VERSION, state.downcast_ref::<D>())
+    }
+
+    fn decoded_bytes(&self, state: &Payload) -> usize {
+        size::decoded_bytes(state.downcast_ref::<D>())
+    }
+
+    fn handle<'a>(
+        &self,
+        state: &'a mut Payload,
+        request: Payload,
+        context: &'a Context,
+    ) -> BoxFuture<'a, anyhow::Result<Payload>> {
+        let state = state.downcast_mut::<D>();
+        Box::pin(async move { state.handle(request.downcast(), context).await.map(Payload::new) })
+    }
+}

@@ -1,0 +1,123 @@
+//! A durable actor while it has calls, and what remains of it afterwards.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::{reply::Call, state::State, store::StateId};
+use crate::{
+    client::Barrier,
+    core::services::commits::{Commits, Epoch},
+    key::Key,
+};
+
+pub(super) struct Instance {
+    pub(super) key: Key,
+    pub(super) id: StateId,
+    /// Cancelled when the actor belongs elsewhere. The calls that have not started then follow it.
+    pub(super) moved: CancellationToken,
+    /// The queue of calls, first come first served.
+    turn: Arc<tokio::sync::Mutex<Slot>>,
+    /// The number of calls in that queue.
+    waiting: watch::Sender<usize>,
+    commits: Mutex<Commits<Call>>,
+    /// The table's generation at its start, or `None` if other nodes may be running it too.
+    generation: Option<u64>,
+}
+
+pub(super) type Turn = OwnedMutexGuard<Slot>;
+
+/// What only the call whose turn it is may use.
+pub(super) struct Slot {
+    pub(super) standing: Standing,
+    /// The state is worthless once [`Commits`] has another epoch.
+    pub(super) state: Option<(State, Epoch)>,
+    pub(super) state_bytes: u64,
+    /// Opens when the latest change is saved.
+    pub(super) last_change: Barrier,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// Its former host may still be saving.
+    Unclaimed,
+    /// Another node may have changed the state while the two were apart.
+    Doubted,
+    Current,
+}
+
+/// An actor without calls.
+pub(super) struct Idle {
+    /// `None` after a failure of the store. The version then still shows whether the store goes back.
+    state: Option<State>,
+    state_bytes: u64,
+    version: u64,
+    generation: Option<u64>,
+}
+
+/// A call in the queue.
+struct Waiting<'a>(&'a watch::Sender<usize>);
+
+impl Instance {
+    pub(super) fn new(key: Key, id: StateId, idle: Option<Idle>, generation: Option<u64>) -> Self {
+        let mut commits = Commits::new();
+        let mut slot =
+            Slot { standing: Standing::Unclaimed, state: None, state_bytes: 0, last_change: Barrier::default() };
+        if let Some(idle) = idle {
+            let epoch = commits.loaded(idle.version);
+            slot.state = idle.state.map(|state| (state, epoch));
+            slot.state_bytes = idle.state_bytes;
+            let is_current = generation.is_some() && idle.generation == generation;
+            slot.standing = if is_current { Standing::Current } else { Standing::Doubted };
+        }
+        Self {
+            key,
+            id,
+            moved: CancellationToken::new(),
+            turn: Arc::new(tokio::sync::Mutex::new(slot)),
+            waiting: watch::Sender::new(0),
+            commits: Mutex::new(commits),
+            generation,
+        }
+    }
+
+    /// Waits until the earlier calls have been handled. Cancel safe.
+    pub(super) async fn take_turn(&self) -> Turn {
+        if let Ok(turn) = self.turn.clone().try_lock_owned() {
+            return turn;
+        }
+        self.waiting.send_modify(|count| *count += 1);
+        let _waiting = Waiting(&self.waiting);
+        self.turn.clone().lock_owned().await
+    }
+
+    /// Completes when some call waits for its turn.
+    pub(super) async fn is_awaited(&self) {
+        let _ = self.waiting.subscribe().wait_for(|count| *count > 0).await;
+    }
+
+    /// Takes what is worth keeping of an instance without calls, and returns it with its memory.
+    pub(super) fn to_idle(&self) -> Option<(Idle, u64)> {
+        let mut slot = self.turn.try_lock().ok()?;
+        let commits = self.commits();
+        let state = slot.state.take_if(|(_, epoch)| commits.is_saved(*epoch)).map(|(state, _)| state);
+        let version = commits.version();
+        if self.moved.is_cancelled() || slot.standing == Standing::Unclaimed || (state.is_none() && version == 0) {
+            return None;
+        }
+        let generation = self.generation.filter(|_| slot.standing == Standing::Current);
+        let state_bytes = if state.is_some() { slot.state_bytes } else { 0 };
+        Some((Idle { state, state_bytes, version, generation }, state_bytes))
+    }
+
+    pub(super) fn commits(&self) -> MutexGuard<'_, Commits<Call>> {
+        self.commits.lock().expect("no panic under this lock")
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}

@@ -1,0 +1,289 @@
+//! Makes this node's requests to the store of one type, and finds out whether that works and is the cluster's.
+//!
+//! A failed or slow request may be the fault of one row. So it only starts a check, which reads and writes a row that never exists.
+
+use std::{
+    hash::Hasher,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use siphasher::sip::SipHasher13;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+use tracing::{info, warn};
+
+use super::store::{SaveError, StateId, Store, Stored};
+use crate::{
+    app::services::isolated,
+    core::{
+        membership::{MemberState, StoreRank, StoreReport},
+        services::{Group, Rejection, StoreHealth, commits::Change},
+    },
+    provider::BoxError,
+    runtime::Shared,
+    util::single_flight::SingleFlight,
+};
+
+/// The id and the expected version of a check's requests. The write always conflicts.
+const CHECK_ID: &str = "\"datad-gossip/check\"";
+const CHECK_VERSION: u64 = 1 << 62;
+/// How long a request of a check may take, unless the request timeout is unusual.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(6);
+/// The shortest time between two checks in the background.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A URL may lead to another database later, as after a blue-green upgrade.
+const IDENTITY_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct Monitor {
+    shared: Arc<Shared>,
+    actor: &'static str,
+    store: Arc<dyn Store>,
+    status: Mutex<Status>,
+    checks: SingleFlight<Depth, ()>,
+    suspected: Notify,
+    /// Notified after each check.
+    pub(super) checked: Notify,
+}
+
+#[derive(Default)]
+struct Status {
+    /// Whether the store has told its identity, or that it has none.
+    is_identified: bool,
+    report: StoreReport,
+    health: StoreHealth,
+    rejection: Rejection,
+    /// A row that has been readable, for stores that reject the id of the check.
+    readable: Option<StateId>,
+    /// Whether a write has returned a lower version than it has replaced, which a store may do.
+    has_unordered_versions: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Depth {
+    Identity,
+    Rows,
+}
+
+/// Why this node should not run a call.
+pub(super) enum Unfit {
+    Failing(String),
+    /// The hosts use another store.
+    Rejected,
+}
+
+impl Monitor {
+    pub(super) fn new(shared: Arc<Shared>, actor: &'static str, store: Arc<dyn Store>) -> Self {
+        let checks = SingleFlight::default();
+        Self {
+            shared,
+            actor,
+            store,
+            status: Mutex::default(),
+            checks,
+            suspected: Notify::new(),
+            checked: Notify::new(),
+        }
+    }
+
+    pub(super) async fn load(&self, id: &StateId) -> Result<Stored, String> {
+        let stored = self.request(self.store.load(id)).await?;
+        self.status().readable = Some(id.clone());
+        Ok(stored)
+    }
+
+    pub(super) async fn version(&self, id: &StateId) -> Result<u64, String> {
+        self.request(self.store.version(id)).await
+    }
+
+    /// Writes `change`, or only confirms the version. It never repeats a write.
+    pub(super) async fn commit(&self, id: &StateId, expected: u64, change: Option<Change>) -> Result<u64, SaveError> {
+        let write = match change {
+            Some(Change::Save(record)) => self.store.save(id, expected, record),
+            Some(Change::Delete) => self.store.delete(id, expected),
+            None => return self.confirm(id, expected).await,
+        };
+        let written =
+            self.request(async { Ok(write.await) }).await.map_err(|reason| SaveError::Unknown(reason.into()))?;
+        match &written {
+            Ok(version) if *version < expected => self.status().has_unordered_versions = true,
+            Ok(_) | Err(SaveError::Conflict) => {}
+            Err(_) => self.suspected.notify_one(),
+        }
+        written
+    }
+
+    async fn confirm(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
+        match self.version(id).await {
+            Ok(version) if version == expected => Ok(version),
+            Ok(_) => Err(SaveError::Conflict),
+            Err(reason) => Err(SaveError::NotApplied(reason.into())),
+        }
+    }
+
+    /// Returns whether a row that had the version `seen` and now has `found` has lost writes.
+    pub(super) fn has_gone_back(&self, seen: u64, found: u64) -> bool {
+        found < seen && (found == 0 || !self.status().has_unordered_versions)
+    }
+
+    pub(super) fn is_identified(&self) -> bool {
+        self.status().is_identified
+    }
+
+    /// Waits until the store has told its identity. Without that, an actor could start from the wrong store.
+    pub(super) async fn identify(&self) -> Result<(), Unfit> {
+        self.checks.join_running(&Depth::Identity, self.check(Depth::Identity)).await;
+        let status = self.status();
+        match status.health.failure() {
+            Some(reason) if !status.is_identified => Err(Unfit::Failing(reason.to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Finds out whether the store as a whole is the cause of a failure.
+    pub(super) async fn diagnose(&self) {
+        if self.status().health.failure().is_none() {
+            Box::pin(self.checks.join_next(&Depth::Rows, self.check(Depth::Rows))).await;
+        }
+    }
+
+    /// Returns why calls should go to another node. It knows that sooner than the gossip.
+    pub(super) fn unfit(&self, group: &Group) -> Option<Unfit> {
+        let status = self.status();
+        if group.stores.is_rejected(group.view.me(), &status.report) {
+            return Some(Unfit::Rejected);
+        }
+        let reason = status.health.failure().filter(|_| group.has_other_working_store())?;
+        Some(Unfit::Failing(reason.to_owned()))
+    }
+
+    /// Updates what this node announces, and logs when it stops or resumes hosting.
+    pub(super) fn announce(&self, group: &Group) {
+        let actor = self.actor;
+        let me = group.view.me();
+        let status = &mut *self.status();
+        let was_rejected = status.report.rank == StoreRank::Rejected;
+        if !group.is(me, MemberState::Joining) && !self.shared.lifecycle.awaits_gossip(&group.view) {
+            let is_silent = |host: &_| group.is(host, MemberState::Dead) || group.is(host, MemberState::Away);
+            let now = self.shared.context.uptime();
+            status.report.rank = status.rejection.rank(&group.stores, me, &status.report, is_silent, now);
+        }
+        match status.report.rank {
+            StoreRank::Rejected if !was_rejected => warn!(
+                actor,
+                "this node does not host the type, because its store differs from that of the hosts; give all nodes the same one"
+            ),
+            StoreRank::Provisional if was_rejected => {
+                warn!(
+                    actor,
+                    "this node hosts the type from its own store, because all hosts with another one have left"
+                );
+            }
+            _ => {}
+        }
+        status.report.is_failing = status.health.failure().is_some();
+        self.shared.context.services.stores().insert(actor, status.report);
+    }
+
+    /// Checks the store after each suspicion and while it fails, for as long as the node runs.
+    pub(super) async fn keep_checking(&self) {
+        let mut depth = Depth::Identity;
+        loop {
+            self.checks.join_running(&depth, self.check(depth)).await;
+            sleep(CHECK_INTERVAL).await;
+            let is_failing = self.status().health.failure().is_some();
+            let is_suspected = is_failing || timeout(IDENTITY_INTERVAL, self.suspected.notified()).await.is_ok();
+            depth = if is_suspected { Depth::Rows } else { Depth::Identity };
+        }
+    }
+
+    async fn check(&self, depth: Depth) {
+        // A store that is merely slow must get to tell its identity.
+        let limit = if depth == Depth::Identity { self.request_limit() } else { self.check_limit() };
+        let mut result = self.read_identity(limit).await;
+        if result.is_ok() && depth == Depth::Rows {
+            result = self.check_rows().await;
+        }
+        let mut status = self.status();
+        let was_failing = status.health.failure().is_some();
+        if result.is_err() || depth == Depth::Rows {
+            status.health.checked(result);
+        }
+        match status.health.failure() {
+            Some(reason) if !was_failing => {
+                warn!(actor = self.actor, reason, "the store fails; this node hosts the type only if no other one can");
+                self.suspected.notify_one();
+            }
+            None if was_failing => info!(actor = self.actor, "the store works again"),
+            _ => {}
+        }
+        self.checked.notify_one();
+    }
+
+    async fn read_identity(&self, limit: Duration) -> Result<(), String> {
+        let identity = within(limit, self.store.identity()).await?;
+        let mut status = self.status();
+        status.is_identified = true;
+        status.report.identity = identity.as_deref().map(hash);
+        Ok(())
+    }
+
+    async fn check_rows(&self) -> Result<(), String> {
+        let id = StateId { actor: self.actor, id: CHECK_ID.to_owned() };
+        let limit = self.check_limit();
+        if let Err(reason) = within(limit, self.store.version(&id)).await {
+            let readable = self.status().readable.clone().ok_or(reason)?;
+            return within(limit, self.store.version(&readable)).await.map(drop);
+        }
+        let write = async {
+            match self.store.save(&id, CHECK_VERSION, Bytes::new()).await {
+                Ok(_) | Err(SaveError::Conflict) => Ok(()),
+                Err(error) => Err(error.into()),
+            }
+        };
+        within(limit, write).await
+    }
+
+    /// Runs a request for a call.
+    async fn request<T>(&self, operation: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
+        let limit = self.request_limit();
+        let slow = limit / 8;
+        let mut operation = pin!(isolated(operation));
+        let first = timeout(slow, &mut operation).await;
+        if !matches!(first, Ok(Ok(_))) {
+            self.suspected.notify_one();
+        }
+        match first {
+            Ok(result) => result,
+            Err(_) => timeout(limit - slow, operation).await.map_err(|_| format!("timed out after {limit:?}"))?,
+        }
+    }
+
+    /// A call may need a load, the rest of a round, and its own round.
+    fn request_limit(&self) -> Duration {
+        self.shared.context.config.request_patience / 4
+    }
+
+    /// A check should end before the calls that wait for the store do.
+    fn check_limit(&self) -> Duration {
+        (self.request_limit() / 3).max(CHECK_TIMEOUT).min(self.request_limit())
+    }
+
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().expect("no panic under this lock")
+    }
+}
+
+async fn within<T>(limit: Duration, operation: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
+    timeout(limit, isolated(operation)).await.map_err(|_| format!("timed out after {limit:?}"))?
+}
+
+fn hash(identity: &str) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(identity.as_bytes());
+    hasher.finish()
+}

@@ -1,0 +1,47 @@
+//! A call between its handler and its reply, and what it is told if its [round](crate::core::services::commits) fails.
+
+use tokio::sync::oneshot;
+
+use super::{behavior::Response, definition::DurableError, store::SaveError};
+use crate::{app::key_actors::Payload, client::Opener};
+
+/// A call that has been handled.
+pub(super) struct Call {
+    pub(super) port: oneshot::Sender<Response>,
+    pub(super) result: Result<Payload, DurableError>,
+    pub(super) effect: Effect,
+}
+
+pub(super) enum Effect {
+    None,
+    /// It has changed no state here, but may have called other actors.
+    Elsewhere,
+    /// Later handlers wait for its save before they call others.
+    Change(Opener),
+}
+
+impl Call {
+    pub(super) fn reply(self) {
+        if let Effect::Change(opener) = self.effect {
+            opener.open();
+        }
+        let _ = self.port.send(Response { result: self.result, should_repeat: false });
+    }
+
+    /// Fails a call of a failed round.
+    pub(super) fn fail(self, cause: &SaveError) {
+        let error = match (cause, &self.effect) {
+            (SaveError::Unknown(_), Effect::Change(_)) => DurableError::Unknown(cause.to_string()),
+            _ => DurableError::NotApplied(cause.to_string()),
+        };
+        let should_repeat = matches!((cause, &self.effect), (SaveError::Conflict, Effect::None));
+        let _ = self.port.send(Response { result: Err(error), should_repeat });
+    }
+
+    /// Fails a call that has built on a failed round.
+    pub(super) fn abandon(self) {
+        let error = DurableError::NotApplied("the store has not confirmed the state that it built on".to_owned());
+        let should_repeat = matches!(self.effect, Effect::None);
+        let _ = self.port.send(Response { result: Err(error), should_repeat });
+    }
+}

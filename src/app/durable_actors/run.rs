@@ -1,0 +1,140 @@
+//! The second half of a call: its handler, and the [round](crate::core::services::commits) that releases its reply. It runs in a task
+//! of its own, so it does not end with its caller.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use tokio::{sync::oneshot, time::sleep};
+use tracing::{debug, warn};
+
+use super::{
+    behavior::Response,
+    definition::{Context, DurableError},
+    host::InUse,
+    instance::Turn,
+    reply::{Call, Effect},
+    store::SaveError,
+};
+use crate::{
+    app::{
+        key_actors::Payload,
+        services::{deadlock::Task, isolated},
+    },
+    client::{Barrier, Client},
+    core::services::commits::{Admitted, Round},
+};
+
+impl InUse {
+    /// Handles a request, and replies at `port`. `running` is dropped when the handler has returned.
+    pub(super) async fn run(
+        self,
+        turn: Turn,
+        request: Payload,
+        running: oneshot::Sender<()>,
+        port: oneshot::Sender<Response>,
+    ) {
+        let first = self.handle(turn, request, port).await;
+        drop(running);
+        // The next handler runs beside these rounds, because it may wait for one of their replies.
+        let mut next = first;
+        while let Some(round) = next {
+            next = self.commit(round).await;
+        }
+    }
+
+    /// Runs the handler, and adds its call to the next round. Returns that if no round is running.
+    async fn handle(&self, mut turn: Turn, request: Payload, port: oneshot::Sender<Response>) -> Option<Round<Call>> {
+        let host = &self.host;
+        let slot = &mut *turn;
+        let (state, epoch) = slot.state.as_mut().expect("a call is admitted only with a state");
+        let client = Client::new(host.shared().clone()).behind(slot.last_change.clone());
+        let context = Context::new(client, self.key.clone(), host.home.resources.clone());
+        let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
+        let applied = tokio::select! {
+            biased;
+            applied = task.run(isolated(state.apply(&*host.behavior, request, &context))) => applied,
+            reason = self.overdue() => Err(reason),
+        };
+        slot.state_bytes = state.memory_bytes(&*host.behavior);
+        let (result, change) = match applied {
+            Ok((reply, change)) => (Ok(reply), change),
+            Err(error) => (Err(DurableError::Handler(error)), None),
+        };
+        let mut effect = if context.has_other_effects.load(Relaxed) { Effect::Elsewhere } else { Effect::None };
+        if change.is_some() {
+            let (opener, barrier) = Barrier::new();
+            slot.last_change = barrier;
+            effect = Effect::Change(opener);
+        }
+        let call = Call { port, result, effect };
+        if !host.settings.confirms_reads && change.is_none() && self.commits().is_saved(*epoch) {
+            call.reply();
+            return None;
+        }
+        let admitted = self.commits().handled(*epoch, call, change);
+        match admitted {
+            Admitted::Start(round) => return Some(round),
+            Admitted::Queued => {}
+            Admitted::Outdated(call) => call.abandon(),
+        }
+        None
+    }
+
+    /// Completes when a running handler has to make way, and returns why.
+    async fn overdue(&self) -> String {
+        let actor = self.host.name();
+        let id = &self.id.id;
+        let limit = self.host.settings.handler_timeout.unwrap_or(self.host.shared().context.config.request_patience);
+        let handoff_timeout = self.host.home.handoff_timeout;
+        let blocks_calls = async {
+            sleep(limit).await;
+            warn!(actor, id, ?limit, "a handler has exceeded its time limit; it is cancelled once another call waits");
+            self.moved.run_until_cancelled(self.is_awaited()).await;
+            format!("the handler was cancelled, because it ran for over {limit:?} while another call or a move waited")
+        };
+        let blocks_shutdown = async {
+            self.host.shared().context.services.departing.cancelled().await;
+            sleep(handoff_timeout).await;
+            format!("the handler was cancelled, because it delayed its node's shutdown for over {handoff_timeout:?}")
+        };
+        let reason = tokio::select! {
+            biased;
+            reason = blocks_calls => reason,
+            reason = blocks_shutdown => reason,
+        };
+        warn!(actor, id, reason, "a call is undone, but not the calls that it has made");
+        reason
+    }
+
+    /// Carries out a round, and returns the next one.
+    async fn commit(&self, round: Round<Call>) -> Option<Round<Call>> {
+        let Round { expected, change, calls } = round;
+        match self.host.monitor.commit(&self.id, expected, change).await {
+            Ok(version) => {
+                let next = self.commits().succeeded(version);
+                calls.into_iter().for_each(Call::reply);
+                next
+            }
+            Err(error) => {
+                self.log_failure(&error);
+                if matches!(error, SaveError::Conflict) {
+                    self.host.found_foreign_write();
+                }
+                let later = self.commits().failed();
+                later.into_iter().for_each(Call::abandon);
+                for call in calls {
+                    call.fail(&error);
+                }
+                None
+            }
+        }
+    }
+
+    fn log_failure(&self, error: &SaveError) {
+        let actor = self.host.name();
+        let id = &self.id.id;
+        match self.host.warnings.round_failed.admit(self.host.shared().context.uptime()) {
+            Some(times) => warn!(actor, id, %error, times, "a durable actor has to load its state again"),
+            None => debug!(actor, id, %error, "a durable actor has to load its state again"),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Registers a durable type with its node, and runs its background work.
+
+use std::{marker::PhantomData, sync::Arc};
+
+use futures::StreamExt;
+
+use super::{
+    behavior::{Behavior, Settings, Typed},
+    definition::Durable,
+    host::Host,
+    store::Store,
+};
+use crate::{
+    app::{
+        key_actors::{Outcome, Withdraw, only},
+        services::{
+            Home, Service,
+            calls::{Link, linked, serve},
+        },
+    },
+    core::membership::ServiceId,
+    key::Key,
+    provider::Handlers,
+};
+
+/// A durable type before its node starts.
+pub(crate) struct DurableType {
+    settings: Settings,
+    behavior: Arc<dyn Behavior>,
+    store: Arc<dyn Store>,
+    link: Link<Host>,
+}
+
+impl DurableType {
+    pub(crate) fn new<D: Durable>(store: Arc<dyn Store>) -> Self {
+        Self {
+            settings: Settings::of::<D>(),
+            behavior: Arc::new(Typed::<D>(PhantomData)),
+            store,
+            link: Link::default(),
+        }
+    }
+}
+
+impl Service for DurableType {
+    fn id(&self) -> ServiceId {
+        self.settings.protocol.service_id()
+    }
+
+    fn register(&self, handlers: Handlers) -> Handlers {
+        let id = self.id();
+        let service = (id.name.as_str(), id.version);
+        let link = self.link.clone();
+        let behavior = self.behavior.clone();
+        let handlers = handlers.on_any_key(&self.settings.protocol.orders, move |key, text, accepted| {
+            let (order, dropped) = behavior.decode_order(text)?;
+            let outcomes = match linked(&link) {
+                Ok(host) => host.on_order(key, order, dropped),
+                Err(_) => only(Ok(Outcome::Elsewhere)),
+            };
+            let behavior = behavior.clone();
+            Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
+        });
+        let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
+        let handlers = serve(handlers, service, &self.link, Host::on_claim);
+        let handlers = serve(handlers, service, &self.link, Host::on_settled);
+        let handlers = serve(handlers, service, &self.link, Host::on_offer);
+        serve(handlers, service, &self.link, Host::on_release)
+    }
+
+    fn start(self: Box<Self>, home: Home) {
+        let context = home.shared.context.clone();
+        let host = Arc::new(Host::new(home, self.settings, self.behavior, self.store));
+        let _ = self.link.set(Arc::downgrade(&host));
+        context.spawn(context.services.holders.track_future(host.clone().finish_on_departure()));
+        context.spawn(async move {
+            futures::join!(
+                host.keep_settling(),
+                host.keep_expiring(),
+                host.keep_announcing(),
+                host.monitor.keep_checking()
+            );
+        });
+    }
+}
+
+impl Host {
+    async fn on_withdraw(self: Arc<Self>, key: Key, Withdraw(id): Withdraw) {
+        self.intake.withdraw(key, id);
+    }
+
+    async fn keep_announcing(&self) {
+        let mut views = self.shared().lookup.view.subscribe();
+        let interval = self.shared().context.config.profile.settle();
+        loop {
+            self.monitor.announce(&self.group());
+            tokio::select! {
+                biased;
+                () = self.monitor.checked.notified() => {}
+                _ = tokio::time::timeout(interval, views.changed()) => {}
+            }
+        }
+    }
+}
