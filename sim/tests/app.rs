@@ -1,5 +1,11 @@
 //! An application in the simulator, as `docs/simulation.md` describes it.
 
+#[path = "app/availability.rs"]
+mod availability;
+#[path = "app/caches.rs"]
+mod caches;
+#[path = "app/durable.rs"]
+mod durable;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../examples/shop/main.rs"]
 mod example;
@@ -36,6 +42,19 @@ fn script(faults: &str) -> Script {
 
 fn plain(faults: &str) -> App {
     App::new(|node, _| node).script(script(faults))
+}
+
+/// Asserts that one run passes, and reaches the situation "done".
+#[track_caller]
+fn passes(app: App) {
+    let outcome = app.run(1);
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.reached.contains("done"), "no workload has reached its end");
+}
+
+/// Sleeps until this second of the run.
+async fn at(env: &Env, second: u64) {
+    sleep(Duration::from_secs(second).saturating_sub(env.elapsed())).await;
 }
 
 #[test]

@@ -27,6 +27,22 @@ struct Probes(u64);
 #[derive(Default, Serialize, Deserialize)]
 struct Counter(Vec<u64>);
 
+/// Stays in memory for the whole run, so that a fault can outdate it.
+#[derive(Default, Serialize, Deserialize)]
+struct Probe(u64);
+
+impl Durable for Probe {
+    const NAME: &str = "probe";
+    type Id = u8;
+    type Request = ();
+    type Reply = ();
+
+    async fn handle(&mut self, (): (), _: &Context) -> anyhow::Result<()> {
+        self.0 += 1;
+        Ok(())
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 enum Request {
     Increment(u64),
@@ -54,7 +70,7 @@ impl Durable for Counter {
 
 pub(super) fn application(script: &Script) -> Application {
     let mut application = Application::new(Release {
-        setup: Arc::new(|node, env| node.durable::<Counter>(env.store())),
+        setup: Arc::new(|node, env| node.durable::<Counter>(env.store()).durable::<Probe>(env.store())),
         workloads: vec![job(call); 2],
     });
     application.final_checks.push(job(check));
@@ -68,7 +84,7 @@ pub(super) fn application(script: &Script) -> Application {
 async fn probe(client: Client, env: Env) {
     let call = async || {
         env.record(|probes: &mut Probes| probes.0 += 1);
-        client.durable::<Counter>(&env.random(COUNTERS..40)).ask(Request::Increment(0)).await
+        client.durable::<Probe>(&env.random(0..200)).ask(()).await
     };
     availability::probe(&env, "a call to a durable actor", call).await;
 }

@@ -4,7 +4,6 @@ mod availability;
 mod cache;
 mod carts;
 mod durable;
-pub(crate) mod known;
 mod packages;
 mod pods;
 

@@ -184,9 +184,6 @@ fn one(
             }
         }
     }
-    if let Some(failure) = outcome.known_failure() {
-        bar.suspend(|| println!("seed {seed} scenario {}: {failure}", outcome.scenario));
-    }
     if status != 0 {
         let more = if repeats { "" } else { " --check-determinism" };
         let drawn = drawn(&options.script);

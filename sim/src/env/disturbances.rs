@@ -20,7 +20,7 @@ pub enum FaultClass {
     Disk,
     /// The database and the outside services are slow or fail, at least for one request.
     Database,
-    /// A node is starting or stopping.
+    /// A node is starting or stopping, after the cluster has first formed.
     Deployment,
 }
 
@@ -38,6 +38,8 @@ pub(crate) enum Disturbance {
     Split,
     /// A node starts or stops.
     Members,
+    /// The same, because of a fault.
+    Deployment,
     /// The machine with this number is paused, stopping or off.
     Machine(usize),
 }

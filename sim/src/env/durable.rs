@@ -23,6 +23,10 @@ impl durable_actors::Store for Store {
     async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
         self.delete_if(&row_name(id), expected).await.map_err(classify)
     }
+
+    async fn identity(&self) -> Result<Option<String>, BoxError> {
+        Ok(Some("the simulated database".to_owned()))
+    }
 }
 
 fn row_name(id: &StateId) -> String {

@@ -59,6 +59,8 @@ struct Process {
     locals: ByType,
     runtime: OnceLock<Handle>,
     phase: watch::Sender<Phase>,
+    /// When the workloads were told to stop.
+    stopped: OnceLock<Duration>,
     /// The numbers of the workloads that have started and not ended, from 1.
     unfinished: Mutex<Vec<usize>>,
     /// When `is_running` was last called, and how often at that time.
@@ -217,7 +219,7 @@ impl Env {
             FaultClass::Network => &[Disturbance::Network, Disturbance::Etcd],
             FaultClass::Clock => &[Disturbance::Clock],
             FaultClass::Disk => &[Disturbance::Disk],
-            FaultClass::Deployment => &[Disturbance::Members],
+            FaultClass::Deployment => &[Disturbance::Deployment],
             FaultClass::Database => return !self.0.run.connection.faults_since(moment).is_empty(),
         };
         self.had(kinds, moment)
@@ -226,8 +228,8 @@ impl Env {
     /// Like [`Env::had_since`], for all classes and for partitions.
     #[must_use]
     pub fn had_fault_since(&self, moment: Duration) -> bool {
-        use Disturbance::{Clock, Crash, Disk, Members, Split};
-        self.had(&[Clock, Crash, Disk, Members, Split], moment) || self.had_since(FaultClass::Database, moment)
+        use Disturbance::{Clock, Crash, Deployment, Disk, Split};
+        self.had(&[Clock, Crash, Deployment, Disk, Split], moment) || self.had_since(FaultClass::Database, moment)
     }
 
     /// Returns whether a call that this machine began at `moment` has to succeed. That needs all of these:
@@ -235,6 +237,7 @@ impl Env {
     /// - At most one machine, link or database connection is broken.
     /// - It is not this machine, or its database connection.
     /// - No fault has begun or ended since [`Env::RECOVERY_TIME`] before `moment`.
+    /// - The workloads have not been told to stop since `moment`, because the call may depend on one of them.
     ///
     /// Use it with [`Faults::OneAtATime`](crate::Faults::OneAtATime). With other faults, it is mostly false.
     #[must_use]
@@ -242,7 +245,10 @@ impl Env {
         let calm_from = moment.saturating_sub(RECOVERY);
         // The run notices a new fault of the database only at its next check.
         let has_new_fault = self.0.run.connection.faults_since(calm_from).iter().any(|fault| fault.at >= calm_from);
-        !has_new_fault && lock(&self.0.run.healthy_from).get(&self.machine()).is_some_and(|from| *from <= moment)
+        let spans_stop = self.0.stopped.get().is_some_and(|stopped| moment <= *stopped);
+        !spans_stop
+            && !has_new_fault
+            && lock(&self.0.run.healthy_from).get(&self.machine()).is_some_and(|from| *from <= moment)
     }
 
     pub(crate) fn new(run: Arc<Surroundings>, name: Name, place: Place) -> Self {
@@ -253,6 +259,7 @@ impl Env {
             locals: ByType::default(),
             runtime: OnceLock::new(),
             phase: watch::Sender::new(Phase::Running),
+            stopped: OnceLock::new(),
             unfinished: Mutex::default(),
             last_asked: Mutex::default(),
         }))
@@ -326,11 +333,13 @@ impl Env {
 
     /// Tells the workloads that the faults are over.
     pub(crate) fn stop_workloads(&self) {
+        self.0.stopped.get_or_init(|| self.elapsed());
         self.0.phase.send_modify(|phase| *phase = Phase::Finishing.max(*phase));
     }
 
     /// Tells the workloads that the process is about to stop.
     pub(crate) fn terminate(&self) {
+        self.0.stopped.get_or_init(|| self.elapsed());
         self.0.phase.send_replace(Phase::Terminating);
     }
 

@@ -63,6 +63,8 @@ pub(crate) struct Triggers {
 struct State {
     /// Each trigger, and the number of its events so far.
     triggers: Vec<(Trigger, usize)>,
+    /// When each trigger has picked its target, by its number.
+    picked: BTreeMap<usize, Duration>,
     last_used: BTreeMap<(TriggerPoint, String), Duration>,
     strikes: Vec<Strike>,
     is_over: bool,
@@ -130,6 +132,13 @@ impl State {
                 self.last_used.retain(|_, used| now <= *used + RECENT);
                 let recent: Vec<_> = self.last_used.keys().filter(|(other, _)| *other == point).collect();
                 trigger.target.get_or_insert_with(|| recent[pick % recent.len()].1.clone());
+                self.picked.insert(number, now);
+            }
+            // It has picked a table that is written only at the start, for example.
+            if *events == 0 && self.picked.get(&number).is_some_and(|picked| now > *picked + RECENT) {
+                self.picked.remove(&number);
+                trigger.at = now;
+                trigger.target = Some(subject.target.clone());
             }
             let target = trigger.target.as_deref().unwrap_or_default();
             if subject.aliases.iter().chain([&subject.name]).any(|name| name.starts_with(target)) {
@@ -146,6 +155,17 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_trigger_whose_table_falls_silent_takes_another() {
+        let at = Duration::from_secs;
+        let point = TriggerPoint::AfterWrite;
+        let trigger = Trigger { pick: Some(0), ..Trigger::new(at(5), point, crate::script::TriggerKind::Crash, at(1)) };
+        let mut state = State { triggers: vec![(trigger, 0)], ..State::default() };
+        let writes = [("boot/1", 1), ("order/1", 6), ("order/2", 15), ("order/3", 17)];
+        let fired = writes.map(|(row, second)| state.fire(point, &Subject::row(row), at(second)).is_some());
+        assert_eq!(fired, [false, false, false, true]);
+    }
 
     #[test]
     fn rows_of_one_table_share_a_target() {

@@ -28,8 +28,5 @@ pub use violation::{Class, Onset, Violation};
 /// consume.
 pub type Name = String;
 
-/// Starts the situation that a run reaches in place of a violation that is listed as known.
-pub(crate) const KNOWN_FAILURE: &str = "known failure";
-
 /// The most machines of one run: addresses and handshakes of every pair have to fit.
 pub const MACHINES_MAX: usize = 1_024;

@@ -38,7 +38,14 @@ impl Run {
                 present.push(Disturbance::Members);
             }
         }
+        if present.contains(&Disturbance::Members) && self.has_had_fault() {
+            present.push(Disturbance::Deployment);
+        }
         deployment.surroundings.observe(present, self.healthy_from());
+    }
+
+    fn has_had_fault(&self) -> bool {
+        !self.faults.changed.is_zero() || !self.faults.is_calm()
     }
 
     fn have_members_met(&self) -> bool {
@@ -53,11 +60,7 @@ impl Run {
         let Some(broken) = broken_by(&self.faults.kinds().collect::<Vec<_>>(), running) else { return BTreeMap::new() };
         let is_healthy =
             |machine: &Machine| machine.is_well() && !broken.iter().any(|name| *name == machine.name.as_str());
-        let from = if self.faults.changed.is_zero() && self.faults.is_calm() {
-            Duration::ZERO
-        } else {
-            self.faults.changed.max(self.rolled) + RECOVERY
-        };
+        let from = if self.has_had_fault() { self.faults.changed.max(self.rolled) + RECOVERY } else { Duration::ZERO };
         (0..machines.len()).filter(|number| is_healthy(&machines[*number])).map(|number| (number, from)).collect()
     }
 }

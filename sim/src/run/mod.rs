@@ -205,8 +205,6 @@ fn judge(mut run: Run) -> Outcome {
     let trace = run.cluster.trace.clone();
     let script = run.script.clone();
     let violation = run.whole().err();
-    #[cfg(feature = "apps")]
-    let violation = apps::known::judge(&script, violation, &mut run.reached);
     match &violation {
         Some(violation) => trace.tell(What::Violation { detail: violation.to_string() }),
         None => trace.note("ok"),

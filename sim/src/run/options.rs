@@ -9,7 +9,7 @@ use std::{
 use super::{history::Operation, own::Own, report::Report, requests, states::Change};
 use crate::{
     machine::fabric,
-    model::{Decision, Event, KNOWN_FAILURE, Violation},
+    model::{Decision, Event, Violation},
     oracle::{self, probes::Probes},
     script::{self, Script, branch::Coverage, recorded::Costs},
     trace::Keep,
@@ -143,21 +143,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Describes the failure of a built-in application, if that is listed as known.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn known_failure(&self) -> Option<&str> {
-        self.reached.iter().map(String::as_str).find(|situation| situation.starts_with(KNOWN_FAILURE))
-    }
-
     /// Formats the summary line: `seed S scenario X: ok|VIOLATION ... virtual T wall T trace
     /// HASH`.
     #[must_use]
     pub fn line(&self) -> String {
-        let verdict = self
-            .violation
-            .as_ref()
-            .map_or_else(|| self.known_failure().unwrap_or("ok").to_owned(), |found| format!("VIOLATION {found}"));
+        let verdict = self.violation.as_ref().map_or_else(|| "ok".to_owned(), |found| format!("VIOLATION {found}"));
         let Self { seed, scenario, virtual_time, wall_time, hash, .. } = self;
         let virtual_s = virtual_time.as_secs_f64();
         let wall_s = wall_time.as_secs_f64();

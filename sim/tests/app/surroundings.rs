@@ -143,6 +143,14 @@ fn faults_count_only_since_the_given_moment() {
 }
 
 #[test]
+fn the_first_start_of_the_cluster_is_no_fault() {
+    super::passes(plain("").workload(async |_, env| {
+        assert!(!env.had_fault_since(Duration::ZERO));
+        env.reach("done");
+    }));
+}
+
+#[test]
 fn a_replaced_pod_has_a_new_name_and_address() {
     let mut pods = script("fault = [{ at = '4s', kind = 'roll', nodes = ['n1'] }]");
     pods.cluster.pods = true;
