@@ -3,7 +3,6 @@
 //! ```sh
 //! cargo run --release --manifest-path benches/calls/Cargo.toml                    # about three minutes
 //! cargo run --release --manifest-path benches/calls/Cargo.toml -- datad-gossip    # it alone, for a profile
-//! cargo run --release --manifest-path benches/calls/Cargo.toml -- durable         # see durable.rs
 //! cargo run --release --manifest-path benches/calls/Cargo.toml -- join            # see join.rs
 //! ```
 //!
@@ -21,11 +20,7 @@
 //! - **Encoding.** datad-gossip sends JSON, `kameo` MessagePack, and `ractor_cluster` the bytes as they are. The 4 KiB are
 //!   text, which is about as long in all of them; bytes would be several times as long in JSON.
 
-mod durable;
 mod join;
-#[expect(dead_code, reason = "no benchmark crashes it")]
-#[path = "../../../tests/embed/postgres.rs"]
-mod postgres;
 mod table;
 mod through_datad;
 mod through_kameo;
@@ -137,10 +132,9 @@ async fn main() -> anyhow::Result<()> {
         ["answer", "datad-gossip"] => through_datad::answer().await,
         ["answer", "ractor_cluster"] => through_ractor::answer().await,
         ["answer", "kameo"] => through_kameo::answer().await,
-        ["durable"] => durable::compare().await,
         ["join"] => join::measure().await,
         [] => compare(None).await,
         [only] if SYSTEMS.contains(&only) => compare(Some(only)).await,
-        _ => bail!("it takes no argument, `durable`, `join`, or one of {SYSTEMS:?}"),
+        _ => bail!("it takes no argument, `join`, or one of {SYSTEMS:?}"),
     }
 }

@@ -1,0 +1,178 @@
+//! What durable actors cost. All nodes run in this process, each with connections of its own to a local PostgreSQL.
+//!
+//! ```sh
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- rate     # deposits, against one UPDATE each
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- first    # the CPU time of a first call on ten nodes
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
+//! ```
+
+#[allow(dead_code, reason = "the tests use more of it")]
+#[path = "../../../tests/embed/postgres.rs"]
+mod postgres;
+
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use datad_gossip::{
+    Client, Durable,
+    config::NodeConfig,
+    durable_actors::{
+        Context, MemoryStore, PostgresStore,
+        deadpool_postgres::{Manager, Pool, tokio_postgres::NoTls},
+    },
+    testing::Cluster,
+};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::task::JoinSet;
+
+use crate::postgres::Postgres;
+
+const CALLERS: u64 = 64;
+const ROUNDS: u64 = 5;
+const TURN: Duration = Duration::from_secs(3);
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Account {
+    balance: i64,
+}
+
+impl Durable for Account {
+    const NAME: &str = "account";
+    type Id = u64;
+    type Request = i64;
+    type Reply = i64;
+
+    async fn handle(&mut self, amount: i64, _: &Context) -> anyhow::Result<i64> {
+        self.balance += amount;
+        Ok(self.balance)
+    }
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    match std::env::args().nth(1).as_deref() {
+        Some("rate") => compare_rates().await,
+        Some("first") => compare_first_calls().await,
+        Some("idle") => measure_idle_actors().await,
+        _ => anyhow::bail!("it takes one of `rate`, `first` and `idle`"),
+    }
+}
+
+async fn on_postgres(nodes: usize, server: &Postgres) -> anyhow::Result<Cluster> {
+    let stores: anyhow::Result<Vec<_>> = (0..nodes).map(|_| PostgresStore::connect_lazy(&server.url())).collect();
+    let stores = stores?;
+    let setup = move |number: usize, node: datad_gossip::NodeBuilder| node.durable::<Account>(stores[number].clone());
+    Ok(Cluster::with_config(nodes, NodeConfig::default(), setup).await?)
+}
+
+async fn compare_rates() -> anyhow::Result<()> {
+    let server = Postgres::start();
+    let cluster = on_postgres(3, &server).await?;
+    let pool = Pool::builder(Manager::new(server.url().parse()?, NoTls)).max_size(CALLERS as usize).build()?;
+    let create = "CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint);
+        INSERT INTO accounts SELECT generate_series(0, 9999), 0; ANALYZE accounts";
+    pool.get().await?.batch_execute(create).await?;
+    let clients = cluster.clients();
+    call_each(&clients, 0..10_000, 1).await?;
+    let ask = move |caller: u64, id: u64| {
+        let account = clients[caller as usize % clients.len()].durable::<Account>(&id);
+        async move { Ok(account.ask(1).await?) }
+    };
+    let update = move |_, id| update(pool.clone(), id);
+    for accounts in [10_000, 1] {
+        for _ in 0..ROUNDS {
+            let ours = rate(accounts, ask.clone()).await?;
+            let theirs = rate(accounts, update.clone()).await?;
+            println!(
+                "{accounts} accounts: durable actors {ours:.0}/s, UPDATE {theirs:.0}/s, ratio {:.2}",
+                ours / theirs
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn update(pool: Pool, id: u64) -> anyhow::Result<i64> {
+    let connection = pool.get().await?;
+    let sql = "UPDATE accounts SET balance = balance + 1 WHERE id = $1 RETURNING balance";
+    let statement = connection.prepare_cached(sql).await?;
+    Ok(connection.query_one(&statement, &[&id.cast_signed()]).await?.get(0))
+}
+
+/// Returns the deposits a second to random accounts. `deposit` gets the caller's number and the account.
+async fn rate<F>(accounts: u64, deposit: impl Fn(u64, u64) -> F + Clone + Send + 'static) -> anyhow::Result<f64>
+where
+    F: Future<Output = anyhow::Result<i64>> + Send,
+{
+    let began = Instant::now();
+    let mut callers = JoinSet::new();
+    for caller in 0..CALLERS {
+        let deposit = deposit.clone();
+        callers.spawn(async move {
+            let mut calls = 0.0;
+            let mut random = caller;
+            while began.elapsed() < TURN {
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                deposit(caller, (random >> 33) % accounts).await?;
+                calls += 1.0;
+            }
+            anyhow::Ok(calls)
+        });
+    }
+    Ok(callers.join_all().await.into_iter().sum::<anyhow::Result<f64>>()? / began.elapsed().as_secs_f64())
+}
+
+async fn compare_first_calls() -> anyhow::Result<()> {
+    const ACTORS: u64 = 10_000;
+    let server = Postgres::start();
+    let cluster = on_postgres(10, &server).await?;
+    for round in 0..ROUNDS {
+        let ids = round * ACTORS..(round + 1) * ACTORS;
+        let first = call_each(&cluster.clients(), ids.clone(), 1).await? / ACTORS as u32;
+        let later = call_each(&cluster.clients(), ids, 1).await? / ACTORS as u32;
+        println!("a first call {first:.0?}, a later one {later:.0?}, ratio {:.2}", first.div_duration_f64(later));
+    }
+    Ok(())
+}
+
+async fn measure_idle_actors() -> anyhow::Result<()> {
+    const ACTORS: u64 = 100_000;
+    let store = MemoryStore::default();
+    let cluster =
+        Cluster::with_config(3, NodeConfig::default(), move |_, node| node.durable::<Account>(store.clone())).await?;
+    // Reads leave nothing in the store.
+    call_each(&cluster.clients(), ACTORS..ACTORS + 1_000, 0).await?;
+    let before = resident_bytes()?;
+    call_each(&cluster.clients(), 0..ACTORS, 0).await?;
+    println!("{} bytes for each of {ACTORS} idle actors", (resident_bytes()? - before) / ACTORS);
+    Ok(())
+}
+
+/// Deposits `amount` to each account, and returns the CPU time of this process for that.
+async fn call_each(clients: &[Client], ids: Range<u64>, amount: i64) -> anyhow::Result<Duration> {
+    let before = cpu_time()?;
+    let mut callers = JoinSet::new();
+    for caller in 0..CALLERS as usize {
+        let client = clients[caller % clients.len()].clone();
+        let ids = ids.clone().skip(caller).step_by(CALLERS as usize);
+        callers.spawn(async move {
+            for id in ids {
+                client.durable::<Account>(&id).ask(amount).await?;
+            }
+            anyhow::Ok(())
+        });
+    }
+    callers.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
+    Ok(cpu_time()? - before)
+}
+
+fn cpu_time() -> anyhow::Result<Duration> {
+    Ok(clock_gettime(ClockId::ProcessCPUTime).try_into()?)
+}
+
+fn resident_bytes() -> anyhow::Result<u64> {
+    let pages: u64 = std::fs::read_to_string("/proc/self/statm")?.split(' ').nth(1).unwrap_or_default().parse()?;
+    Ok(pages * rustix::param::page_size() as u64)
+}
