@@ -158,3 +158,16 @@ fn calls_that_have_not_run_leave_a_node_without_its_database() {
         },
     ));
 }
+
+#[test]
+fn a_new_host_waits_for_the_handlers_and_saves_of_the_old_one() {
+    let script = "lasts = '30s'\nfault = [{ at = '8s', kind = 'roll', nodes = ['n2', 'n3'] }]";
+    passes(bank(script, async |bank, env| {
+        let call = async |id| {
+            while env.elapsed() < Duration::from_secs(25) {
+                bank.ask(id, Request::Slow(Duration::from_secs(1))).await.unwrap();
+            }
+        };
+        join_all((0..24).map(|caller| call(caller / 2))).await;
+    }));
+}
