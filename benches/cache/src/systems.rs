@@ -24,7 +24,7 @@ use tonic::transport::{Server, server::TcpIncoming};
 pub const NODES: usize = 3;
 pub const VALUE_BYTES: usize = 256;
 /// What an entry counts towards `max_bytes`, so that all systems hold equally many.
-const ENTRY_BYTES: u64 = 423;
+const ENTRY_BYTES: u64 = 548;
 const TTL: Duration = Duration::from_secs(3_600);
 
 pub static LOADS: AtomicU64 = AtomicU64::new(0);
