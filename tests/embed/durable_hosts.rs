@@ -168,9 +168,8 @@ async fn a_store_that_has_gone_back_is_reported() {
 #[test]
 fn idle_actors_are_small_and_bounded() {
     type Bounded = Counter<1_000_000>;
-    let connection = Arc::<Connection>::default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let cluster = runtime.block_on(host::<Bounded>(connection.clone()));
+    let cluster = runtime.block_on(host::<Bounded>(MemoryStore::default()));
     let read = |ids: std::ops::Range<u64>| {
         let reads = async {
             for id in ids {

@@ -160,7 +160,8 @@ mod tests {
     fn a_trigger_whose_table_falls_silent_takes_another() {
         let at = Duration::from_secs;
         let point = TriggerPoint::AfterWrite;
-        let trigger = Trigger { pick: Some(0), ..Trigger::new(at(5), point, crate::script::TriggerKind::Crash, at(1)) };
+        let drawn = toml::from_str("at = '5s'\non = 'after-write'\nkind = 'crash'\nfor = '1s'").unwrap();
+        let trigger = Trigger { pick: Some(0), ..drawn };
         let mut state = State { triggers: vec![(trigger, 0)], ..State::default() };
         let writes = [("boot/1", 1), ("order/1", 6), ("order/2", 15), ("order/3", 17)];
         let fired = writes.map(|(row, second)| state.fire(point, &Subject::row(row), at(second)).is_some());
