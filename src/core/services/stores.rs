@@ -18,7 +18,7 @@ use crate::{
 const PASSES_TO_RECOVER: u8 = 3;
 /// How long a rejected node waits after the hosts have left, because they may only be restarting.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
-/// How long it still gives way to new nodes after that.
+/// How long new nodes with another store still outvote it after that.
 const PROVISIONAL_FOR: Duration = Duration::from_secs(300);
 
 /// The reports of the live participants of one type.
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_node_takes_over_only_after_the_hosts_have_left_and_gives_way_if_they_return() {
+    fn a_rejected_node_takes_over_only_after_the_hosts_have_left_and_stops_if_they_return() {
         let [me, host] = ["me", "host"].map(|name| NodeName::new(name).unwrap());
         let report = |identity, rank| StoreReport { identity: Some(identity), rank, is_failing: false };
         let mut own = report(1, StoreRank::New);
