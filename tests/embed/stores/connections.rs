@@ -125,7 +125,7 @@ async fn one_dead_connection_condemns_the_others(server: &Postgres) {
     relay.silence();
     let checks = stores.iter().enumerate().map(async |(number, store)| {
         if number < 2 {
-            assert_eq!(store.load(&id(0)).await.unwrap(), stored(1, "x"), "a read is retried");
+            assert_eq!(store.load(&id(number)).await.unwrap(), stored(1, "x"), "a read is retried");
         } else {
             let first = store.save(&id(format!("first-{number}")), 0, "x".into()).await;
             assert!(matches!(first, Ok(1) | Err(SaveError::Unknown(_))), "{first:?}");
