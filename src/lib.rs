@@ -223,3 +223,7 @@ pub type Silent = Unanswered;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+#[cfg(all(doctest, feature = "sqlite"))]
+#[doc = include_str!("../docs/messages.md")]
+struct MessagesGuide;

@@ -12,6 +12,8 @@ mod example;
 mod readme;
 #[path = "app/surroundings.rs"]
 mod surroundings;
+#[path = "app/tickets.rs"]
+mod tickets;
 #[path = "app/verdicts.rs"]
 mod verdicts;
 

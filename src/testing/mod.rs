@@ -24,6 +24,7 @@
 mod checks;
 mod cluster;
 mod crash;
+mod message_store;
 mod opened;
 pub(crate) mod peers;
 mod rules;

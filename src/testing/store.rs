@@ -19,7 +19,8 @@ const RACERS: u8 = 8;
 /// No state reaches this version, and it fits a signed 64-bit column.
 const PROBE_VERSION: u64 = 1 << 62;
 
-/// Checks a [`Store`] against its contract. It leaves some small rows, whose actor names start with `store-suite`.
+/// Checks a [`Store`] against its contract, with its [messages](Store::messages) if it has them.
+/// It leaves some small rows, whose actor names start with `store-suite`.
 /// It cannot check that writes survive a crash of the database, or how the store classifies that failure.
 ///
 /// # Errors
@@ -41,6 +42,7 @@ pub async fn store_suite(store: impl Store) -> anyhow::Result<()> {
         // Each id has a race for its first save, and one for a later save.
         race(&store, id(&format!("race-{}", round / 2))).await?;
     }
+    Box::pin(super::message_store::check(&*store)).await.map_err(|error| anyhow!(error))?;
     ensure!(
         store.identity().await.map_err(|error| anyhow!(error))? == identity,
         "the identity must not change with the states"

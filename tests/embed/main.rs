@@ -5,6 +5,9 @@
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/allowance.rs"]
 mod allowance;
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
+#[path = "../../examples/tickets/audit.rs"]
+mod audit;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/build_cache.rs"]
 mod build_cache_example;
@@ -25,6 +28,9 @@ mod keep_example;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/service.rs"]
 mod service_example;
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
+#[path = "../../examples/tickets/shop.rs"]
+mod shop;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/sqlite.rs"]
 mod sqlite_example;
@@ -37,6 +43,7 @@ mod client;
 mod counter;
 mod durable;
 mod durable_hosts;
+mod durable_messages;
 mod handoff;
 mod hosts;
 mod kept;

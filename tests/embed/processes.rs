@@ -6,6 +6,8 @@ mod bank;
 mod cache_node;
 #[path = "../fixtures/released/counter_node.rs"]
 mod counter_node;
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
+mod tickets;
 
 use std::{path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 

@@ -11,10 +11,10 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   sweep() { "$simulator" sweep "$@" || status=1; }
   sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
   sweep --seeds 1..17 --minutes 2
-  for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable,packages,pods}; do
+  for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable,messages,packages,pods}; do
     sweep --seeds "$2" "$kind"
   done
-  for app in cache carts durable; do
+  for app in cache carts durable messages; do
     sweep --seeds "$2" --app "$app" --etcd
     sweep --seeds "$2" --app "$app" --one-fault
     sweep --seeds 1..15 --app "$app" --one-fault --etcd
@@ -179,6 +179,7 @@ kubernetes() {
 seeds() {
   build_simulator
   sweeps 1..101 1..13
+  ignored_tests 'test(tickets::money_and_seats_are_conserved_in_300_seeds)'
 }
 
 # Thousands of seeds, and hundreds of histories.

@@ -4,6 +4,7 @@ mod availability;
 mod cache;
 mod carts;
 mod durable;
+mod messages;
 mod packages;
 mod pods;
 
@@ -17,6 +18,7 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Cache => cache::application(script),
         BuiltinApp::Carts => carts::application(script),
         BuiltinApp::Durable => durable::application(script),
+        BuiltinApp::Messages => messages::application(script),
         BuiltinApp::Packages => return packages::application(script),
         BuiltinApp::Pods => return pods::application(script),
     };

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::triggers::{Subject, Triggers};
 use crate::{
     machine::wall_clock::WallClock,
-    model::{Clock, Name},
+    model::{BEGAN_UNIX_MS, Clock, Name},
     script::{Script, Sickness, SicknessKind, TriggerKind, TriggerPoint},
     trace::Trace,
 };
@@ -97,6 +97,16 @@ impl Connection {
 
     pub(super) async fn read<T>(&self, subject: Subject, operation: impl FnOnce() -> T) -> Result<T, StoreError> {
         self.execute(TriggerPoint::AfterRead, || (operation(), Some(subject))).await
+    }
+
+    /// Runs a request that a node repeats all the time. It fires no trigger, so that those stay aimed at the application.
+    pub(super) async fn poll<T>(&self, operation: impl FnOnce() -> T) -> Result<T, StoreError> {
+        self.execute(TriggerPoint::AfterRead, || (operation(), None)).await
+    }
+
+    /// Returns the server's time.
+    pub(super) fn unix_ms(&self) -> u64 {
+        BEGAN_UNIX_MS + (self.shared.clock.now() + self.shared.clock.skipped()).as_millis() as u64
     }
 
     /// Runs `operation`, which also returns what it has written. It continues if the future is dropped.

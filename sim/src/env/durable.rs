@@ -3,11 +3,20 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
-    durable_actors::{self, SaveError, StateId, Stored},
+    durable_actors::{
+        self, Change, Committed, DueQueue, MessageId, MessageStore, MessageSupport, QueueHead, QueueId, SaveError,
+        StateChange, StateId, Stored, StoredMessage,
+    },
     provider::BoxError,
 };
 
-use super::{connection::StoreError, store::Store};
+use super::{
+    connection::StoreError,
+    store::Store,
+    surroundings::lock,
+    transaction::{Transaction, encode},
+    triggers::Subject,
+};
 
 #[async_trait]
 impl durable_actors::Store for Store {
@@ -26,6 +35,118 @@ impl durable_actors::Store for Store {
 
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         Ok(Some("the simulated database".to_owned()))
+    }
+
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl MessageStore for Store {
+    async fn prepare(&self) -> Result<MessageSupport, BoxError> {
+        Ok(MessageSupport::Available)
+    }
+
+    async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
+        let subject = Subject::row(&row_name(id));
+        let store = self.clone();
+        let id = id.clone();
+        let change = change.clone();
+        let result = self.transact(subject, move |transaction| store.apply(transaction, &id, expected, &change)).await;
+        result.map_err(classify)?.map_err(classify)
+    }
+
+    async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError> {
+        let subject = Subject::row(&row_name(&StateId { actor: queue.actor, id: queue.id.clone() }));
+        Ok(self.connection.read(subject, || lock(&self.messages).head(queue, limit, self.connection.unix_ms())).await?)
+    }
+
+    async fn due(
+        &self,
+        actor: &'static str,
+        after: Option<&DueQueue>,
+        limit: usize,
+    ) -> Result<Vec<DueQueue>, BoxError> {
+        Ok(self.connection.poll(|| lock(&self.messages).due(actor, after, limit, self.connection.unix_ms())).await?)
+    }
+
+    async fn postpone(&self, message: MessageId, delay_ms: u64, error: &str) -> Result<(), BoxError> {
+        self.connection.note(&format!("postpones message {message}: {error}"));
+        let postpone = || lock(&self.messages).postpone(message, self.connection.unix_ms() + delay_ms, error);
+        Ok(self.connection.poll(postpone).await?)
+    }
+
+    async fn discard(&self, id: &StateId, message: MessageId) -> Result<bool, BoxError> {
+        let subject = Subject::row(&row_name(id));
+        let messages = self.messages.clone();
+        let id = id.clone();
+        Ok(self.connection.write(subject, move || (lock(&messages).discard(id.actor, &id.id, message), None)).await?)
+    }
+
+    async fn pending(
+        &self,
+        after: &QueueId,
+        position: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        Ok(self.connection.poll(|| lock(&self.messages).pending(after, position, limit)).await?)
+    }
+
+    async fn outcome(&self, id: &StateId, key: &str) -> Result<Option<Bytes>, BoxError> {
+        let lookup = || lock(&self.messages).outcome(id.actor, &id.id, key, self.connection.unix_ms());
+        Ok(self.connection.read(Subject::row(&row_name(id)), lookup).await?)
+    }
+
+    async fn expire_outcomes(&self, actor: &'static str, limit: usize) -> Result<usize, BoxError> {
+        Ok(self
+            .connection
+            .poll(|| lock(&self.messages).expire_outcomes(actor, limit, self.connection.unix_ms()))
+            .await?)
+    }
+
+    async fn ids(&self, after: &StateId, limit: usize) -> Result<Vec<String>, BoxError> {
+        let prefix = format!("durable/{}/", after.actor);
+        let ids = self.list::<Bytes>(&prefix).await?.into_keys().map(|row| row[prefix.len()..].to_owned());
+        Ok(ids.filter(|id| *id > after.id).take(limit).collect())
+    }
+}
+
+impl Store {
+    /// Describes a message or a timer that should take effect, preferably one that has failed.
+    pub(super) fn describe_due(&self) -> Option<String> {
+        let tables = lock(&self.messages);
+        let now_ms = self.connection.unix_ms();
+        let due = tables.all().filter(|(_, row)| row.due_ms <= now_ms || row.failures > 0);
+        let (QueueId { actor, id, name }, row) = due.max_by_key(|(_, row)| row.failures)?;
+        let error = row.error.as_ref().map(|error| format!(", which has failed {} times: {error}", row.failures));
+        Some(format!("a message from {name} to {actor} {id}{}", error.unwrap_or_default()))
+    }
+
+    fn apply(
+        &self,
+        transaction: &mut Transaction,
+        id: &StateId,
+        expected: u64,
+        change: &Change,
+    ) -> Result<Committed, StoreError> {
+        let row = row_name(id);
+        transaction.check(&row, expected)?;
+        let lengths = lock(&self.messages).commit(id.actor, &id.id, change, self.connection.unix_ms());
+        let lengths = lengths.ok_or(StoreError::Conflict)?;
+        for message in change.consumed() {
+            self.connection.note(&format!("{row} consumes message {message}"));
+        }
+        for message in change.appended() {
+            let QueueId { actor, id, name } = &message.queue;
+            self.connection.note(&format!("message {} from {name} waits for {actor} {id}", message.id));
+        }
+        let state = match change.state() {
+            StateChange::Keep => transaction.encoded(&row).value,
+            StateChange::Save(state) => Some(encode(state)),
+            StateChange::Delete => None,
+        };
+        Ok(Committed { version: transaction.write(&row, state), lengths })
     }
 }
 

@@ -38,6 +38,10 @@ use crate::{
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a machine may call `is_running` at one moment.
 const ITERATIONS_MAX: u32 = 1_000_000;
+/// Several retries at the longest backoff.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
+const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
+const SKIP_MAX: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 
 thread_local! {
     static PROCESSES: RefCell<Vec<(runtime::Id, Weak<Process>)>> = const { RefCell::new(Vec::new()) };
@@ -93,7 +97,7 @@ impl Env {
     /// Returns this machine's connection to the database.
     #[must_use]
     pub fn store(&self) -> Store {
-        Store { rows: self.0.run.rows.clone(), connection: self.connection() }
+        Store { connection: self.connection(), ..self.0.run.store() }
     }
 
     /// Returns this machine's connection to an outside service.
@@ -156,6 +160,30 @@ impl Env {
     /// Sleeps for a random time up to `longest`.
     pub async fn think(&self, longest: Duration) {
         tokio::time::sleep(longest.mul_f64(self.random(0.0..1.0))).await;
+    }
+
+    /// Moves the date ahead at once: the database's, and `SystemTime::now` on all machines. Timers of durable actors become due, and
+    /// idempotency keys expire. Sleeps, timeouts and [`Env::elapsed`] are not affected.
+    ///
+    /// # Panics
+    /// It is over 1,000 years.
+    pub fn skip_ahead(&self, duration: Duration) {
+        assert!(duration <= SKIP_MAX, "a run cannot skip {duration:?}; the limit is 1,000 years");
+        self.event(format_args!("skips {duration:?} ahead"));
+        self.0.run.clock.skip_ms(duration.as_nanos().div_ceil(1_000_000) as u64);
+    }
+
+    /// Waits until all messages of durable actors have taken effect, and all timers whose time has come. Use it in
+    /// [`App::finally`](crate::App::finally).
+    ///
+    /// # Panics
+    /// One is still pending after five simulated minutes. The panic names it, and its error.
+    pub async fn until_nothing_is_due(&self) {
+        let deadline = self.elapsed() + DELIVERY_TIMEOUT;
+        while let Some(message) = self.store().describe_due() {
+            assert!(self.elapsed() < deadline, "still due after {DELIVERY_TIMEOUT:?}: {message}");
+            tokio::time::sleep(DELIVERY_INTERVAL).await;
+        }
     }
 
     /// Returns a number above all that it has returned in this run, on any machine.

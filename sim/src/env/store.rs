@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use datad_gossip::durable_actors::MessageTables;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -23,6 +24,7 @@ use super::{
 #[derive(Clone)]
 pub struct Store {
     pub(super) rows: Arc<Mutex<Rows>>,
+    pub(super) messages: Arc<Mutex<MessageTables>>,
     pub(super) connection: Connection,
 }
 
@@ -140,7 +142,7 @@ impl Store {
         result
     }
 
-    async fn transact<T: Send + 'static, E: Send + 'static>(
+    pub(super) async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         subject: Subject,
         body: impl FnOnce(&mut Transaction) -> Result<T, E> + Send + 'static,

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use datad_gossip::durable_actors::MessageTables;
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{
@@ -33,6 +34,7 @@ pub(crate) struct Surroundings {
     pub(crate) has_worked: AtomicBool,
     pub(crate) cancelled_workloads: AtomicU64,
     pub(super) rows: Arc<Mutex<Rows>>,
+    messages: Arc<Mutex<MessageTables>>,
     pub(super) clock: Clock,
     pub(super) trace: Trace,
     pub(super) rng: Mutex<StdRng>,
@@ -53,6 +55,7 @@ impl Surroundings {
             has_worked: AtomicBool::new(false),
             cancelled_workloads: AtomicU64::new(0),
             rows: Arc::default(),
+            messages: Arc::default(),
             clock,
             trace,
             rng: rng.into(),
@@ -66,7 +69,7 @@ impl Surroundings {
     }
 
     pub(crate) fn store(&self) -> Store {
-        Store { rows: self.rows.clone(), connection: self.connection.clone() }
+        Store { rows: self.rows.clone(), messages: self.messages.clone(), connection: self.connection.clone() }
     }
 
     pub(crate) fn observe(&self, present: Vec<Disturbance>, healthy_from: BTreeMap<usize, Duration>) {

@@ -106,7 +106,7 @@ impl Transaction {
         subject
     }
 
-    fn encoded(&self, key: &str) -> Row<Bytes> {
+    pub(super) fn encoded(&self, key: &str) -> Row<Bytes> {
         self.written.get(key).or(self.committed().get(key)).cloned().unwrap_or_default()
     }
 

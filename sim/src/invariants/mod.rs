@@ -130,4 +130,8 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (52, "availability: 35 s after a single fault, every call at a healthy node succeeds within 5 s"),
     (53, "database load: a single fault neither empties a cache nor multiplies the requests of durable actors"),
     (54, "pods: one starts alone, departed ones are unlisted, no stranger joins, and no loss or stale read is silent"),
+    (55, "messages: each that was saved takes effect once, in order for its pair, and no other does"),
+    (56, "timers: one fires once, unless it was cancelled or replaced"),
+    (57, "outside effects: only a saved message is handled, each time with the same id"),
+    (58, "idempotency keys: each has one outcome, and one effect"),
 ];

@@ -47,7 +47,7 @@ pub(crate) fn read(is_monotonic: bool) -> Option<Duration> {
         if is_monotonic {
             return Some(Duration::from_millis(BEGAN_UNIX_MS) + machine.clock.now());
         }
-        Some(Duration::from_millis(machine.unix_ms()))
+        Some(Duration::from_millis(machine.unix_ms()) + machine.clock.skipped())
     });
     time.ok()?
 }

@@ -21,6 +21,8 @@ pub const BEGAN_UNIX_MS: u64 = 1_790_000_000_000;
 pub struct Clock {
     epoch: Instant,
     driven_ns: Arc<AtomicU64>,
+    /// How far a test has moved the date of its application and its database.
+    skipped_ms: Arc<AtomicU64>,
 }
 
 impl Clock {
@@ -28,7 +30,7 @@ impl Clock {
     #[must_use]
     pub fn new(driven_ns: Arc<AtomicU64>) -> Self {
         // Within a paused runtime, the real clock may be ahead. Until that is made up, no operation would seem to end.
-        Self { epoch: tokio::time::Instant::now().into_std(), driven_ns }
+        Self { epoch: tokio::time::Instant::now().into_std(), driven_ns, skipped_ms: Arc::default() }
     }
 
     /// Time since the beginning of the run: on a machine, that machine's time; between windows,
@@ -43,6 +45,14 @@ impl Clock {
     #[must_use]
     pub fn instant(&self, at: Duration) -> tokio::time::Instant {
         (self.epoch + at).into()
+    }
+
+    pub(crate) fn skipped(&self) -> Duration {
+        Duration::from_millis(self.skipped_ms.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn skip_ms(&self, duration_ms: u64) {
+        self.skipped_ms.fetch_add(duration_ms, Ordering::Relaxed);
     }
 
     /// Records that every machine has run up to this time.

@@ -136,6 +136,8 @@ pub enum BuiltinApp {
     Packages,
     /// A cache and actors in the pods of a Deployment, through rollouts, crashes, cut links and outages of etcd.
     Pods,
+    /// Durable actors with messages, timers and idempotency keys.
+    Messages,
 }
 
 impl BuiltinApp {

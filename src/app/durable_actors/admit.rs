@@ -3,16 +3,16 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::FutureExt;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::{
-    behavior::Response,
-    definition::DurableError,
-    host::{Host, InUse},
-    instance::{Instance, Slot, Standing, Turn},
+    definition::{DurableError, Response},
+    host::Host,
+    instance::{Instance, Reading, Slot, Standing, Turn},
     monitor::Unfit,
-    state::State,
+    record::RecordedOutcome,
+    state::{Cause, Job, State},
 };
 use crate::{
     app::{
@@ -20,14 +20,17 @@ use crate::{
         services::isolated,
     },
     client::Barrier,
+    core::services::change::{RowSet, whole_ms},
     key::Key,
 };
 
 /// Why a call does not run here.
-enum Refusal {
+pub(super) enum Refusal {
     Elsewhere,
     Unfit(Unfit),
     NotApplied(String),
+    /// Its idempotency key has an outcome.
+    Recorded(Result<Payload, DurableError>),
 }
 
 /// Why an actor has no state.
@@ -39,10 +42,15 @@ enum LoadError {
 impl Host {
     /// Answers a message. `dropped` is a field of its request that this node's type lacks.
     pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order, dropped: Option<String>) -> Outcomes {
+        let mut idempotency_key = None;
         let (request, terms, confirms) = match order {
             Order::Ask(request) => (request, None, false),
             Order::Deliver(request) => (request, None, true),
             Order::Call(terms, request) => (request, Some(terms), terms.confirms),
+            Order::Once(terms, key, request) => {
+                idempotency_key = Some(key);
+                (request, Some(terms), terms.confirms)
+            }
             Order::GiveUp(_) => return only(Ok(Outcome::GaveUp(None))),
             Order::TakeOver(_) => return only(Ok(Outcome::TakenOver)),
         };
@@ -50,7 +58,7 @@ impl Host {
         let intake = self.intake.clone();
         let own_key = key.clone();
         let admission = async move {
-            let admitted = self.admit(&own_key, terms, request, dropped).await;
+            let admitted = self.admit(&own_key, terms, idempotency_key, request, dropped).await;
             admitted.unwrap_or_else(|refusal| Admission::Refused(Ok(self.refuse(refusal, terms))))
         };
         intake.answer(key, wishes, admission.boxed())
@@ -60,6 +68,7 @@ impl Host {
         self: &Arc<Self>,
         key: &Key,
         terms: Option<Terms>,
+        idempotency_key: Option<String>,
         request: Payload,
         dropped: Option<String>,
     ) -> Result<Admission, Refusal> {
@@ -72,7 +81,15 @@ impl Host {
         if let Some(field) = &dropped {
             self.check_version(field, terms)?;
         }
-        let turn = instance.moved.run_until_cancelled(self.prepare(&instance)).await.ok_or(Refusal::Elsewhere)??;
+        let (turn, cause) = match idempotency_key {
+            None => (self.prepare(&instance).await?, Cause::Call),
+            Some(key) => {
+                let request = self.behavior.encode_request(&request);
+                let request = request.map_err(|error| Refusal::NotApplied(format!("the request {error}")))?;
+                let turn = self.prepare_once(&instance, &key, &request).boxed().await?;
+                (turn, Cause::Once { key, request, retention_ms: whole_ms(self.settings.key_retention) })
+            }
+        };
         // This follows the load, which shows whether the other side is still writing.
         if self.yields() {
             drop(turn);
@@ -82,14 +99,12 @@ impl Host {
         if let Some(field) = dropped {
             self.report_dropped(&field);
         }
-        let (port, response) = oneshot::channel();
-        let (running, handled) = oneshot::channel();
-        self.shared().context.spawn(InUse::run(instance, turn, request, running, port));
+        let (handled, response) = instance.start(turn, Job { request, cause });
         let outcome = async { Ok(response.await.map(Response::into_outcome).map_err(|_| "the node has stopped")?) };
         Ok(Admission::Taken { handled: handled.map(drop).boxed(), outcome: outcome.boxed() })
     }
 
-    fn check_fitness(&self) -> Result<(), Refusal> {
+    pub(super) fn check_fitness(&self) -> Result<(), Refusal> {
         self.monitor.unfit(&self.group()).map_or(Ok(()), |unfit| Err(Refusal::Unfit(unfit)))
     }
 
@@ -141,16 +156,71 @@ impl Host {
             Refusal::Unfit(Unfit::Failing(_)) if is_routed_around && group.has_other_working_store() => {
                 return Outcome::Elsewhere;
             }
-            Refusal::Unfit(Unfit::Rejected) => format!("{me} has another store than the other hosts"),
-            Refusal::Unfit(Unfit::Failing(reason)) => format!("the store fails at {me}: {reason}"),
+            Refusal::Recorded(result) => return Response { result, should_repeat: false }.into_outcome(),
+            Refusal::Unfit(unfit) => unfit.describe(me),
             Refusal::NotApplied(reason) => reason,
         };
         Response { result: Err(DurableError::NotApplied(reason)), should_repeat: false }.into_outcome()
     }
 
+    /// Like [`Host::prepare`], if `key` has no outcome. The lookup needs no turn, so those of many calls overlap.
+    async fn prepare_once(&self, instance: &Instance, key: &str, request: &[u8]) -> Result<Turn, Refusal> {
+        self.sender.check_support().map_err(|error| Refusal::NotApplied(error.to_string()))?;
+        let store = self.monitor.messages().map_err(Refusal::NotApplied)?;
+        loop {
+            let reading = self.begin_read(instance, RowSet::Outcome(key.to_owned())).await?;
+            let lookup = self.monitor.request(store.outcome(&instance.id, key));
+            match instance.moved.run_until_cancelled(lookup).await.ok_or(Refusal::Elsewhere)? {
+                Ok(Some(record)) => return Err(Refusal::Recorded(self.replay(key, request, &record))),
+                Ok(None) => {}
+                Err(error) => {
+                    self.monitor.diagnose().await;
+                    self.check_fitness()?;
+                    return Err(Refusal::NotApplied(format!("cannot look up the idempotency key: {error}")));
+                }
+            }
+            let turn = self.prepare(instance).await?;
+            if reading.is_valid() {
+                return Ok(turn);
+            }
+        }
+    }
+
+    fn replay(&self, key: &str, request: &[u8], record: &[u8]) -> Result<Payload, DurableError> {
+        let unreadable = |error| DurableError::Unknown(format!("cannot decode the recorded outcome: {error}"));
+        let recorded: RecordedOutcome = ciborium::from_reader(record).map_err(|error| unreadable(error.to_string()))?;
+        if !self.behavior.is_same_request(request, &recorded.request) {
+            return Err(DurableError::KeyReused(key.to_owned()));
+        }
+        let reply = recorded.result.map_err(DurableError::Handler)?;
+        self.behavior.decode_reply(&reply).map_err(unreadable)
+    }
+
+    /// Waits until the state is loaded, and `rows` have no unsaved change.
+    pub(super) async fn begin_read<'a>(&self, instance: &'a Instance, rows: RowSet) -> Result<Reading<'a>, Refusal> {
+        if let Some(reading) = instance.try_read(&rows) {
+            return Ok(reading);
+        }
+        loop {
+            let last_change = self.prepare(instance).await?.last_change.clone();
+            if let Some(reading) = instance.try_read(&rows) {
+                return Ok(reading);
+            }
+            let _ = last_change.pass().await;
+        }
+    }
+
     /// Returns the turn of a call, with a state to build on.
-    async fn prepare(&self, instance: &Instance) -> Result<Turn, Refusal> {
+    pub(super) async fn prepare(&self, instance: &Instance) -> Result<Turn, Refusal> {
+        instance.moved.run_until_cancelled(self.take_loaded_turn(instance)).await.ok_or(Refusal::Elsewhere)?
+    }
+
+    async fn take_loaded_turn(&self, instance: &Instance) -> Result<Turn, Refusal> {
         let mut turn = instance.take_turn().await;
+        if instance.commits().is_next_round_full() {
+            let last_change = turn.last_change.clone();
+            let _ = last_change.pass().await;
+        }
         let current = instance.commits().epoch();
         turn.state.take_if(|(_, epoch)| *epoch != current);
         if turn.state.is_some() && turn.standing == Standing::Current {

@@ -4,15 +4,16 @@ use std::{cmp::Ordering, marker::PhantomData, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 
 use super::{
-    definition::{Context, Durable, DurableError},
-    record::{OldState, Snapshot},
+    definition::{Context, Durable, Response, protocol},
+    outbox::DELAY_MAX,
+    record::{OldState, Snapshot, decode_message},
 };
 use crate::{
     app::{
         encoding::{
+            digest::is_equivalent,
             message::{self, Accepted},
             size,
             value::{self, Format},
@@ -22,13 +23,8 @@ use crate::{
     provider::{BoxError, reply_line},
 };
 
-/// What the caller's node gets.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Response<R = Payload> {
-    pub(super) result: Result<R, DurableError>,
-    /// Whether the call has only read a state that has turned out to be outdated.
-    pub(super) should_repeat: bool,
-}
+/// Leaves room for the envelope within the 4 MiB of a reply.
+const RECORDED_BYTES_MAX: usize = (4 << 20) - 128;
 
 /// The constants of a [`Durable`] type.
 #[derive(Clone, Copy)]
@@ -39,6 +35,7 @@ pub(super) struct Settings {
     pub(super) idle: Duration,
     pub(super) idle_bytes_max: u64,
     pub(super) handler_timeout: Option<Duration>,
+    pub(super) key_retention: Duration,
 }
 
 /// A [`Durable`] type without its types. Each [`Payload`] is a state, unless it is named otherwise.
@@ -54,6 +51,13 @@ pub(super) trait Behavior: Send + Sync {
     /// See [`Snapshot::update`].
     fn update(&self, snapshot: &mut Snapshot, state: &Payload) -> Result<Option<Bytes>, String>;
     fn decoded_bytes(&self, state: &Payload) -> usize;
+    /// Returns the request of a stored message.
+    fn decode_message(&self, body: &[u8]) -> Result<Payload, String>;
+    fn encode_request(&self, request: &Payload) -> Result<Bytes, String>;
+    /// Compares two results of [`Behavior::encode_request`], which may come from different versions of the type.
+    fn is_same_request(&self, first: &[u8], second: &[u8]) -> bool;
+    fn encode_reply(&self, reply: &Payload) -> Result<Bytes, String>;
+    fn decode_reply(&self, encoded: &[u8]) -> Result<Payload, String>;
     /// Returns the reply.
     fn handle<'a>(
         &self,
@@ -74,12 +78,9 @@ impl Settings {
             idle: D::IDLE,
             idle_bytes_max: D::IDLE_BYTES_MAX,
             handler_timeout: D::HANDLER_TIMEOUT,
+            key_retention: D::KEY_RETENTION.min(DELAY_MAX),
         }
     }
-}
-
-pub(super) fn protocol<D: Durable>() -> &'static Protocol {
-    &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, D::VERSION) }
 }
 
 impl Response {
@@ -137,6 +138,28 @@ impl<D: Durable> Behavior for Typed<D> {
 
     fn decoded_bytes(&self, state: &Payload) -> usize {
         size::decoded_bytes(state.downcast_ref::<D>())
+    }
+
+    fn decode_message(&self, body: &[u8]) -> Result<Payload, String> {
+        decode_message::<D::Request>(body).map(Payload::new)
+    }
+
+    fn encode_request(&self, request: &Payload) -> Result<Bytes, String> {
+        message::encode(request.downcast_ref::<D::Request>(), Accepted::JsonOrCbor, RECORDED_BYTES_MAX)
+    }
+
+    fn is_same_request(&self, first: &[u8], second: &[u8]) -> bool {
+        let decode = |encoded| message::decode::<D::Request>(encoded).ok();
+        first == second
+            || decode(first).zip(decode(second)).is_some_and(|(first, second)| is_equivalent(&first, &second))
+    }
+
+    fn encode_reply(&self, reply: &Payload) -> Result<Bytes, String> {
+        message::encode(reply.downcast_ref::<D::Reply>(), Accepted::JsonOrCbor, RECORDED_BYTES_MAX)
+    }
+
+    fn decode_reply(&self, encoded: &[u8]) -> Result<Payload, String> {
+        message::decode::<D::Reply>(encoded).map(Payload::new)
     }
 
     fn handle<'a>(

@@ -2,8 +2,9 @@
 
 use std::{
     any::type_name,
+    fmt,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -11,8 +12,16 @@ use std::{
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::record::OldState;
-use crate::{client::Client, key::Key};
+use super::{
+    outbox::{Outbox, SendError},
+    record::{OldState, encode_message},
+};
+use crate::{
+    app::key_actors::{Payload, Protocol},
+    client::Client,
+    core::services::change::MessageId,
+    key::Key,
+};
 
 /// The state of an actor that survives crashes. A new one starts as its `Default`. Encoded, it has at most 16 MiB.
 ///
@@ -31,7 +40,11 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// How much memory the unused states of this type may take on each node. The least recently used ones are dropped first.
     const IDLE_BYTES_MAX: u64 = 128 << 20;
     /// How long a handler may run while another call waits, before it is cancelled and undone. `None` stands for the request timeout.
+    /// The handler of a message or a timer is cancelled even if nothing waits, so that it is retried.
     const HANDLER_TIMEOUT: Option<Duration> = None;
+    /// How long the outcome of [`ask_once`](super::DurableHandle::ask_once) is kept, by the store's clock. Choose more than your clients
+    /// keep retrying, and more than the request timeout.
+    const KEY_RETENTION: Duration = Duration::from_secs(24 * 3_600);
     /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](Key::escape).
     type Id: Serialize + ?Sized;
     /// At most 256 KiB when encoded.
@@ -39,10 +52,12 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// At most 4 MiB when encoded.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Handles one call at a time. An error, a panic or a [timeout](Durable::HANDLER_TIMEOUT) undoes this call's changes of `self`.
+    /// Handles one call at a time. An error, a panic or a [timeout](Durable::HANDLER_TIMEOUT) undoes this call's changes of `self`,
+    /// its messages and its timers.
     ///
     /// Other effects are not undone, and the save may still fail, so make them idempotent. If a call has changed nothing, has not
-    /// used [`Context::client`] or [`Context::saved`], and has seen an outdated state, it is handled again.
+    /// used [`Context::client`] or [`Context::saved`], and has seen an outdated state, it is handled again. So is a message, a timer or
+    /// a call with an idempotency key whose save has failed.
     fn handle(
         &mut self,
         request: Self::Request,
@@ -60,18 +75,33 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
 }
 
 /// The surroundings of one call to a [`Durable`] actor.
-#[derive(Debug)]
 pub struct Context {
     client: Client,
     key: Key,
     resources: Arc<http::Extensions>,
+    message_id: Option<MessageId>,
+    outbox: Mutex<Outbox>,
     pub(super) has_other_effects: AtomicBool,
     pub(super) is_deleted: AtomicBool,
 }
 
 impl Context {
-    pub(super) fn new(client: Client, key: Key, resources: Arc<http::Extensions>) -> Self {
-        Self { client, key, resources, has_other_effects: AtomicBool::new(false), is_deleted: AtomicBool::new(false) }
+    pub(super) fn new(
+        client: Client,
+        key: Key,
+        resources: Arc<http::Extensions>,
+        outbox: Outbox,
+        message_id: Option<MessageId>,
+    ) -> Self {
+        Self {
+            client,
+            key,
+            resources,
+            message_id,
+            outbox: Mutex::new(outbox),
+            has_other_effects: AtomicBool::new(false),
+            is_deleted: AtomicBool::new(false),
+        }
     }
 
     /// Returns the actor's id.
@@ -108,9 +138,53 @@ impl Context {
         self.resources.get::<Arc<T>>().map(Arc::as_ref).ok_or_else(missing)
     }
 
-    /// Deletes the state if this call succeeds. The next call gets the default.
+    /// Sends `request` to the actor `to`, if this call is saved. It takes effect once, and after this actor's earlier messages to `to`.
+    /// Its reply is dropped. If its handler fails, it is retried until it succeeds or is discarded.
+    ///
+    /// # Errors
+    /// See [`SendError`]. A call may have 10,000 messages and timers with 16 MiB in all, and 100,000 messages may wait for one receiver.
+    pub fn send<D: Durable>(&self, to: &D::Id, request: D::Request) -> Result<(), SendError> {
+        let to = key_of(to).map_err(SendError::Invalid)?;
+        let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
+        self.outbox().send(protocol::<D>(), &to, body)
+    }
+
+    /// Makes this actor handle `request` once, `delay` after this call is saved. It replaces a timer of the same name. `D` is `Self`.
+    ///
+    /// # Errors
+    /// See [`SendError`]. A name has 1 to 512 bytes, and a delay at most 100 years.
+    pub fn set_timer<D: Durable>(&self, name: &str, delay: Duration, request: D::Request) -> Result<(), SendError> {
+        let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
+        self.outbox().set_timer(D::NAME, name, delay, body)
+    }
+
+    /// Cancels the timer of this name, if there is one and this call is saved. The call fails if the store has no timers.
+    pub fn cancel_timer(&self, name: &str) {
+        self.outbox().cancel_timer(name);
+    }
+
+    /// Returns the id of the message or the timer that is being handled, or `None` in a call. It is the same in each retry, so pass it
+    /// to an outside service as the idempotency key.
+    #[must_use]
+    pub fn message_id(&self) -> Option<MessageId> {
+        self.message_id
+    }
+
+    /// Deletes the state if this call succeeds, and cancels all timers that were set so far. The next call gets the default. Messages
+    /// and idempotency keys stay.
     pub fn delete(&self) {
         self.is_deleted.store(true, Relaxed);
+        self.outbox().cancel_all_timers();
+    }
+
+    pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        self.outbox.lock().expect("no panic under this lock")
+    }
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Context").field("key", &self.key).field("message_id", &self.message_id).finish_non_exhaustive()
     }
 }
 
@@ -124,7 +198,31 @@ pub enum DurableError {
     /// The call has not changed the state, and never will. It is safe to repeat.
     #[error("the call was not applied: {0}")]
     NotApplied(String),
-    /// The call may have changed the state, or may still do so. Repeat it only if the handler detects duplicates.
+    /// The call may have changed the state, or may still do so. Repeat it only with the same idempotency key.
     #[error("the outcome of the call is unknown: {0}")]
     Unknown(String),
+    /// This idempotency key has the outcome of another request. The call was not applied, and a retry does not help.
+    #[error("the idempotency key {0:?} has been used for another request")]
+    KeyReused(String),
+}
+
+/// What the caller's node gets.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Response<R = Payload> {
+    pub(super) result: Result<R, DurableError>,
+    /// Whether the call has built on an outdated state, and may be handled again.
+    pub(super) should_repeat: bool,
+}
+
+pub(super) fn protocol<D: Durable>() -> &'static Protocol {
+    &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, D::VERSION) }
+}
+
+pub(super) fn key_of(id: &(impl Serialize + ?Sized)) -> Result<Key, String> {
+    let key = || anyhow::Ok(Key::escape(serde_json::to_string(id)?)?);
+    key().map_err(|error| format!("the id cannot be used: {error}"))
+}
+
+fn unencodable(error: String) -> SendError {
+    SendError::Invalid(format!("the message cannot be encoded: {error}"))
 }

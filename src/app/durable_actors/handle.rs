@@ -3,19 +3,22 @@
 use std::{fmt, marker::PhantomData};
 
 use super::{
-    behavior::{Response, protocol},
-    definition::{Durable, DurableError},
+    definition::{Durable, DurableError, Response, key_of, protocol},
+    listing::{InspectError, PendingMessage},
+    outbox::check_name,
+    queries::{Cursor, Page},
 };
 use crate::{
-    app::key_actors::{Payload, Route, Unanswered},
+    app::key_actors::{Payload, ReplyKind, Route, Unanswered},
     client::Client,
+    core::services::change::MessageId,
     key::Key,
 };
 
 /// A handle to a [`Durable`] actor, which need not exist yet. Cheap to clone.
 pub struct DurableHandle<D> {
     client: Client,
-    key: Result<Key, DurableError>,
+    key: Result<Key, String>,
     actor: PhantomData<fn() -> D>,
 }
 
@@ -23,8 +26,7 @@ impl Client {
     /// Returns a handle to the durable actor of type `D` with this id.
     #[must_use]
     pub fn durable<D: Durable>(&self, id: &D::Id) -> DurableHandle<D> {
-        let key = key_of(id).map_err(|error| DurableError::NotApplied(format!("the id cannot be used: {error}")));
-        DurableHandle { client: self.clone(), key, actor: PhantomData }
+        DurableHandle { client: self.clone(), key: key_of(id), actor: PhantomData }
     }
 }
 
@@ -34,9 +36,49 @@ impl<D: Durable> DurableHandle<D> {
     /// # Errors
     /// See [`DurableError`].
     pub async fn ask(&self, request: D::Request) -> Result<D::Reply, DurableError> {
-        let key = self.key.as_ref().map_err(Clone::clone)?;
-        let is_final = |response: &Payload| !response.downcast_ref::<Response<D::Reply>>().should_repeat;
-        let route = Route { protocol: protocol::<D>(), client: &self.client, key, is_final: &is_final };
+        self.call(None, request).await
+    }
+
+    /// Like [`ask`](Self::ask), but all calls to this actor with the same `key` have one effect and one outcome, for
+    /// [`Durable::KEY_RETENTION`]. An error of the handler is an outcome too. Unknown outcomes are retried until the request timeout.
+    ///
+    /// # Errors
+    /// See [`DurableError`]. After `NotApplied` or `Unknown`, repeat the call with the same key, which has 1 to 512 bytes.
+    pub async fn ask_once(&self, key: impl AsRef<str>, request: D::Request) -> Result<D::Reply, DurableError> {
+        let key = key.as_ref();
+        check_name("an idempotency key", key).map_err(DurableError::NotApplied)?;
+        self.call(Some(key), request).await
+    }
+
+    /// Lists up to 100 messages and timers that wait for this actor. Start with `None`, and continue with [`Page::next`].
+    ///
+    /// # Errors
+    /// See [`InspectError`].
+    pub async fn pending(&self, after: Option<Cursor>) -> Result<Page<PendingMessage>, InspectError> {
+        let actors = self.client.durable_actors::<D>();
+        let key = self.key.as_ref().map_err(|reason| actors.error(reason))?;
+        actors.pending_at(key, after).await
+    }
+
+    /// Deletes a message or a timer that waits for this actor, so that it never takes effect. Returns false if there is none.
+    ///
+    /// # Errors
+    /// See [`InspectError`]. It may have been deleted all the same.
+    pub async fn discard(&self, message: MessageId) -> Result<bool, InspectError> {
+        let actors = self.client.durable_actors::<D>();
+        let key = self.key.clone().map_err(|reason| actors.error(reason))?;
+        actors.discard_at(key, message).await
+    }
+
+    async fn call(&self, idempotency_key: Option<&str>, request: D::Request) -> Result<D::Reply, DurableError> {
+        let key = self.key.as_ref().map_err(|reason| DurableError::NotApplied(reason.clone()))?;
+        let route = Route {
+            protocol: protocol::<D>(),
+            client: &self.client,
+            key,
+            idempotency_key,
+            classify: kind_of::<D::Reply>,
+        };
         let response = route.ask(Payload::new(request)).await.map_err(classify)?;
         response.downcast::<Response<D::Reply>>().result
     }
@@ -47,8 +89,14 @@ fn classify(unanswered: Unanswered) -> DurableError {
     if unanswered.may_have_acted { DurableError::Unknown(reason) } else { DurableError::NotApplied(reason) }
 }
 
-fn key_of(id: &(impl serde::Serialize + ?Sized)) -> anyhow::Result<Key> {
-    Ok(Key::escape(serde_json::to_string(id)?)?)
+fn kind_of<R: 'static>(response: &Payload) -> ReplyKind {
+    let response = response.downcast_ref::<Response<R>>();
+    match &response.result {
+        _ if response.should_repeat => ReplyKind::Repeat,
+        Err(DurableError::NotApplied(reason)) => ReplyKind::NotApplied(reason.clone()),
+        Err(DurableError::Unknown(reason)) => ReplyKind::Unknown(reason.clone()),
+        _ => ReplyKind::Final,
+    }
 }
 
 impl<D> Clone for DurableHandle<D> {

@@ -16,6 +16,7 @@ use super::{
     behavior::{Behavior, Settings},
     instance::{Idle, Instance},
     monitor::Monitor,
+    outbox::Sender,
     store::{StateId, Store},
 };
 use crate::{
@@ -23,9 +24,10 @@ use crate::{
         key_actors::Intake,
         services::{CurrentGroup, Home},
     },
+    client::Client,
     core::{
         membership::MemberState,
-        services::{Group, IdleTable, Rivalry},
+        services::{Group, IdleTable, Rivalry, deliveries::Deliveries},
     },
     key::Key,
     runtime::Shared,
@@ -36,7 +38,9 @@ pub(super) struct Host {
     pub(super) home: Home,
     pub(super) settings: Settings,
     pub(super) behavior: Arc<dyn Behavior>,
-    pub(super) monitor: Monitor,
+    pub(super) monitor: Arc<Monitor>,
+    pub(super) sender: Arc<Sender>,
+    pub(super) deliveries: Mutex<Deliveries>,
     pub(super) intake: Arc<Intake>,
     pub(super) warnings: Warnings,
     /// Notified when the last instance has ended.
@@ -49,6 +53,8 @@ pub(super) struct Host {
 pub(super) struct Warnings {
     pub(super) load_failed: LogThrottle,
     pub(super) round_failed: LogThrottle,
+    pub(super) message_failed: LogThrottle,
+    pub(super) poll_failed: LogThrottle,
     pub(super) gone_back: LogThrottle,
     pub(super) yielded: LogThrottle,
     pub(super) dropped_field: std::sync::OnceLock<()>,
@@ -99,8 +105,11 @@ impl Host {
             generation: 0,
             rivalry: Rivalry::default(),
         };
+        let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store));
         Self {
-            monitor: Monitor::new(home.shared.clone(), name, store),
+            sender: Arc::new(Sender::new(Client::new(home.shared.clone()), settings.protocol, monitor.clone())),
+            monitor,
+            deliveries: Mutex::default(),
             intake: Intake::new(home.shared.clone(), name),
             group: CurrentGroup::new(&home.shared, settings.protocol.service_id()),
             warnings: Warnings::default(),
@@ -122,7 +131,7 @@ impl Host {
         let generation = (!is_careful).then_some(table.generation);
         let Table { running, idle, .. } = &mut *table;
         let (instance, calls) = running.entry(key.clone()).or_insert_with(|| {
-            let id = StateId { actor: self.name(), id: key.unescape().into_owned() };
+            let id = StateId::of(self.name(), key);
             (Arc::new(Instance::new(key.clone(), id, idle.remove(key), generation)), 0)
         });
         if instance.moved.is_cancelled() {
@@ -176,6 +185,11 @@ impl Host {
         self.table().1.rivalry.yields(self.is_dropped(), self.shared().context.uptime())
     }
 
+    /// Returns whether most hosts may be running without this one.
+    pub(super) fn may_be_cut_off(&self) -> bool {
+        self.is_dropped() || self.table().1.rivalry.is_minority()
+    }
+
     /// Returns whether this node's record in etcd may have expired. The others then drop it, but it sees no change.
     fn is_dropped(&self) -> bool {
         self.shared().lifecycle.registered_until.load().is_some_and(|until| until <= Instant::now())
@@ -206,6 +220,15 @@ impl Deref for InUse {
 
     fn deref(&self) -> &Instance {
         &self.instance
+    }
+}
+
+impl Clone for InUse {
+    fn clone(&self) -> Self {
+        let mut table = self.host.table.lock().expect("no panic under this lock");
+        let (_, calls) = table.running.get_mut(&self.key).expect("an instance is listed while it has calls");
+        *calls += 1;
+        Self { host: self.host.clone(), instance: self.instance.clone() }
     }
 }
 

@@ -8,7 +8,10 @@ use tokio_util::sync::CancellationToken;
 use super::{reply::Call, state::State, store::StateId};
 use crate::{
     client::Barrier,
-    core::services::commits::{Commits, Epoch},
+    core::services::{
+        change::RowSet,
+        commits::{Commits, Epoch, RowRead},
+    },
     key::Key,
 };
 
@@ -54,6 +57,12 @@ pub(super) struct Idle {
     state_bytes: u64,
     version: u64,
     generation: Option<u64>,
+}
+
+/// Ends a read of rows when it is dropped.
+pub(super) struct Reading<'a> {
+    instance: &'a Instance,
+    pub(super) read: RowRead,
 }
 
 /// A call in the queue.
@@ -111,8 +120,26 @@ impl Instance {
         Some((Idle { state, state_bytes, version, generation }, state_bytes))
     }
 
+    /// See [`Commits::begin_read`].
+    pub(super) fn try_read(&self, rows: &RowSet) -> Option<Reading<'_>> {
+        let read = self.commits().begin_read(rows.clone())?;
+        Some(Reading { instance: self, read })
+    }
+
     pub(super) fn commits(&self) -> MutexGuard<'_, Commits<Call>> {
         self.commits.lock().expect("no panic under this lock")
+    }
+}
+
+impl Reading<'_> {
+    pub(super) fn is_valid(&self) -> bool {
+        self.instance.commits().is_valid(&self.read)
+    }
+}
+
+impl Drop for Reading<'_> {
+    fn drop(&mut self) {
+        self.instance.commits().end_read(&self.read);
     }
 }
 

@@ -3,55 +3,148 @@
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
-    sync::{Arc, Mutex},
+    ops::Bound::{Excluded, Unbounded},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::time::Instant;
 
-use super::store::{SaveError, StateId, Store, Stored};
-use crate::provider::BoxError;
+use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
+use crate::{
+    core::services::{
+        change::{Change, MessageId, QueueId, StateChange},
+        message_tables::{DueQueue, MessageTables, QueueHead, StoredMessage},
+    },
+    provider::BoxError,
+    world::{Machine, World},
+};
 
-/// A [`Store`] in the memory of this process, for tests. Clones share their states.
+/// A [`Store`] in the memory of this process, for tests. Clones share their states. Its clock is tokio's.
 #[derive(Debug, Clone)]
 pub struct MemoryStore {
-    states: Arc<Mutex<BTreeMap<StateId, Stored>>>,
+    tables: Arc<Mutex<Tables>>,
     /// Random, so that it also differs between processes.
     identity: u64,
+    created: Instant,
+    created_ms: u64,
+}
+
+#[derive(Debug, Default)]
+struct Tables {
+    states: BTreeMap<StateId, Stored>,
+    messages: MessageTables,
 }
 
 impl Default for MemoryStore {
     fn default() -> Self {
-        Self { states: Arc::default(), identity: RandomState::new().hash_one(()) }
+        Self {
+            tables: Arc::default(),
+            identity: RandomState::new().hash_one(()),
+            created: Instant::now(),
+            created_ms: Machine::default().unix_ms(),
+        }
     }
 }
 
 impl MemoryStore {
-    fn write(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
-        let mut states = self.states.lock().expect("no panic under this lock");
-        if states.get(id).map_or(0, |stored| stored.version) != expected {
-            return Err(SaveError::Conflict);
-        }
-        states.insert(id.clone(), Stored { version: expected + 1, state });
-        Ok(expected + 1)
+    fn tables(&self) -> MutexGuard<'_, Tables> {
+        self.tables.lock().expect("no panic under this lock")
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.created_ms + self.created.elapsed().as_millis() as u64
     }
 }
 
 #[async_trait]
 impl Store for MemoryStore {
     async fn load(&self, id: &StateId) -> Result<Stored, BoxError> {
-        Ok(self.states.lock().expect("no panic under this lock").get(id).cloned().unwrap_or_default())
+        Ok(self.tables().states.get(id).cloned().unwrap_or_default())
     }
 
     async fn save(&self, id: &StateId, expected: u64, state: Bytes) -> Result<u64, SaveError> {
-        self.write(id, expected, Some(state))
+        Ok(self.commit(id, expected, &Change::of_state(StateChange::Save(state))).await?.version)
     }
 
     async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
-        self.write(id, expected, None)
+        Ok(self.commit(id, expected, &Change::of_state(StateChange::Delete)).await?.version)
+    }
+
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        Some(self)
     }
 
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         Ok(Some(format!("memory:{:016x}", self.identity)))
+    }
+}
+
+#[async_trait]
+impl MessageStore for MemoryStore {
+    async fn prepare(&self) -> Result<MessageSupport, BoxError> {
+        Ok(MessageSupport::Available)
+    }
+
+    async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
+        let mut tables = self.tables();
+        if tables.states.get(id).map_or(0, |stored| stored.version) != expected {
+            return Err(SaveError::Conflict);
+        }
+        let lengths = tables.messages.commit(id.actor, &id.id, change, self.now_ms()).ok_or(SaveError::Conflict)?;
+        let stored = tables.states.entry(id.clone()).or_default();
+        stored.version += 1;
+        match change.state() {
+            StateChange::Keep => {}
+            StateChange::Save(state) => stored.state = Some(state.clone()),
+            StateChange::Delete => stored.state = None,
+        }
+        Ok(Committed { version: stored.version, lengths })
+    }
+
+    async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError> {
+        Ok(self.tables().messages.head(queue, limit, self.now_ms()))
+    }
+
+    async fn due(
+        &self,
+        actor: &'static str,
+        after: Option<&DueQueue>,
+        limit: usize,
+    ) -> Result<Vec<DueQueue>, BoxError> {
+        Ok(self.tables().messages.due(actor, after, limit, self.now_ms()))
+    }
+
+    async fn postpone(&self, message: MessageId, delay_ms: u64, error: &str) -> Result<(), BoxError> {
+        self.tables().messages.postpone(message, self.now_ms() + delay_ms, error);
+        Ok(())
+    }
+
+    async fn discard(&self, id: &StateId, message: MessageId) -> Result<bool, BoxError> {
+        Ok(self.tables().messages.discard(id.actor, &id.id, message))
+    }
+
+    async fn pending(
+        &self,
+        after: &QueueId,
+        position: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        Ok(self.tables().messages.pending(after, position, limit))
+    }
+
+    async fn outcome(&self, id: &StateId, key: &str) -> Result<Option<Bytes>, BoxError> {
+        Ok(self.tables().messages.outcome(id.actor, &id.id, key, self.now_ms()))
+    }
+
+    async fn expire_outcomes(&self, actor: &'static str, limit: usize) -> Result<usize, BoxError> {
+        Ok(self.tables().messages.expire_outcomes(actor, limit, self.now_ms()))
+    }
+
+    async fn ids(&self, after: &StateId, limit: usize) -> Result<Vec<String>, BoxError> {
+        let tables = self.tables();
+        let rows = tables.states.range((Excluded(after), Unbounded)).take_while(|(id, _)| id.actor == after.actor);
+        Ok(rows.filter(|(_, stored)| stored.state.is_some()).take(limit).map(|(id, _)| id.id.clone()).collect())
     }
 }

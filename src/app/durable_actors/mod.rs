@@ -10,6 +10,8 @@
 // | `service`, `host` | registers a type, and keeps the table of its actors |
 // | `instance`, `state` | one actor in memory |
 // | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
+// | `outbox`, `wake`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
+// | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
 // | `moves` | who runs an actor while the hosts change |
 // | `monitor` | requests to the store, and whether that works |
 // | `memory`, `sqlite`, `postgres` | our stores |
@@ -17,14 +19,18 @@
 mod admit;
 mod behavior;
 mod definition;
+mod deliver;
 mod handle;
 mod host;
 mod instance;
+mod listing;
 mod memory;
 mod monitor;
 mod moves;
+mod outbox;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod queries;
 mod record;
 mod reply;
 mod run;
@@ -33,6 +39,7 @@ mod service;
 mod sqlite;
 mod state;
 mod store;
+mod wake;
 
 #[cfg(feature = "postgres")]
 pub use deadpool_postgres;
@@ -45,7 +52,14 @@ pub use self::sqlite::SqliteStore;
 pub use self::{
     definition::{Context, Durable, DurableError},
     handle::DurableHandle,
+    listing::{ActorId, DurableActors, InspectError, MessageSource, PendingMessage},
     memory::MemoryStore,
+    outbox::SendError,
+    queries::{Cursor, Page},
     record::OldState,
-    store::{SaveError, StateId, Store, Stored},
+    store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
+};
+pub use crate::core::services::{
+    change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},
+    message_tables::{DueQueue, MessageTables, QueueHead, StoredMessage},
 };

@@ -17,13 +17,17 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::store::{SaveError, StateId, Store, Stored};
+use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
     app::services::isolated,
     core::{
         membership::{MemberState, StoreRank, StoreReport},
-        services::{Group, Rejection, StoreHealth, commits::Change},
+        services::{
+            Group, Rejection, StoreHealth,
+            change::{Change, StateChange},
+        },
     },
+    key::NodeName,
     provider::BoxError,
     runtime::Shared,
     util::single_flight::SingleFlight,
@@ -54,6 +58,8 @@ pub(super) struct Monitor {
 struct Status {
     /// Whether the store has told its identity, or that it has none.
     is_identified: bool,
+    /// `None` until then.
+    support: Option<MessageSupport>,
     report: StoreReport,
     health: StoreHealth,
     rejection: Rejection,
@@ -74,6 +80,15 @@ pub(super) enum Unfit {
     Failing(String),
     /// The hosts use another store.
     Rejected,
+}
+
+impl Unfit {
+    pub(super) fn describe(&self, node: &NodeName) -> String {
+        match self {
+            Self::Rejected => format!("{node} has another store than the other hosts"),
+            Self::Failing(reason) => format!("the store fails at {node}: {reason}"),
+        }
+    }
 }
 
 impl Monitor {
@@ -101,20 +116,61 @@ impl Monitor {
     }
 
     /// Writes `change`, or only confirms the version. It never repeats a write.
-    pub(super) async fn commit(&self, id: &StateId, expected: u64, change: Option<Change>) -> Result<u64, SaveError> {
-        let write = match change {
-            Some(Change::Save(record)) => self.store.save(id, expected, record),
-            Some(Change::Delete) => self.store.delete(id, expected),
-            None => return self.confirm(id, expected).await,
-        };
+    pub(super) async fn commit(
+        &self,
+        id: &StateId,
+        expected: u64,
+        change: Option<&Change>,
+    ) -> Result<Committed, SaveError> {
+        let Some(change) = change else { return self.confirm(id, expected).await.map(without_rows) };
+        let write = self.write(id, expected, change);
         let written =
             self.request(async { Ok(write.await) }).await.map_err(|reason| SaveError::Unknown(reason.into()))?;
         match &written {
-            Ok(version) if *version < expected => self.status().has_unordered_versions = true,
+            Ok(committed) if committed.version < expected => self.status().has_unordered_versions = true,
             Ok(_) | Err(SaveError::Conflict) => {}
             Err(_) => self.suspected.notify_one(),
         }
         written
+    }
+
+    /// Uses the extension only for a change that needs it.
+    async fn write(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
+        let is_plain = change.rows() == 0 && !change.cancels_all_timers;
+        match &change.state {
+            StateChange::Save(record) if is_plain => {
+                self.store.save(id, expected, record.clone()).await.map(without_rows)
+            }
+            StateChange::Delete if is_plain => self.store.delete(id, expected).await.map(without_rows),
+            _ => {
+                self.extension()
+                    .map_err(|reason| SaveError::NotApplied(reason.into()))?
+                    .commit(id, expected, change)
+                    .await
+            }
+        }
+    }
+
+    /// Returns the store's extension, whether or not it has its tables.
+    pub(super) fn extension(&self) -> Result<&dyn MessageStore, String> {
+        if self.shared.context.services.announced.is_previous_release {
+            return Err("this node acts as release 0.5.0".to_owned());
+        }
+        self.store.messages().ok_or_else(|| "its store does not implement Store::messages".to_owned())
+    }
+
+    /// Returns the store's extension, if it has its tables.
+    pub(super) fn messages(&self) -> Result<&dyn MessageStore, String> {
+        match &self.status().support {
+            Some(MessageSupport::Available) => {}
+            Some(MessageSupport::Missing(reason)) => return Err(reason.clone()),
+            None => return Err("its store has not answered yet".to_owned()),
+        }
+        self.extension()
+    }
+
+    pub(super) fn identity(&self) -> Option<u64> {
+        self.status().report.identity
     }
 
     async fn confirm(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
@@ -226,7 +282,13 @@ impl Monitor {
 
     async fn read_identity(&self, limit: Duration) -> Result<(), String> {
         let identity = within(limit, self.store.identity()).await?;
+        let support = match self.extension() {
+            Ok(store) => within(limit, store.prepare()).await?,
+            Err(reason) => MessageSupport::Missing(reason),
+        };
         let mut status = self.status();
+        status.report.has_messages = Some(support == MessageSupport::Available);
+        status.support = Some(support);
         status.is_identified = true;
         status.report.identity = identity.as_deref().map(hash);
         Ok(())
@@ -248,8 +310,8 @@ impl Monitor {
         within(limit, write).await
     }
 
-    /// Runs a request for a call.
-    async fn request<T>(&self, operation: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
+    /// Runs a request. A slow or failed one starts a check.
+    pub(super) async fn request<T>(&self, operation: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
         let limit = self.request_limit();
         let slow = limit / 8;
         let mut operation = pin!(isolated(operation));
@@ -264,7 +326,7 @@ impl Monitor {
     }
 
     /// A call may need a load, the rest of a round, and its own round.
-    fn request_limit(&self) -> Duration {
+    pub(super) fn request_limit(&self) -> Duration {
         self.shared.context.config.request_patience / 4
     }
 
@@ -280,6 +342,10 @@ impl Monitor {
 
 async fn within<T>(limit: Duration, operation: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
     timeout(limit, isolated(operation)).await.map_err(|_| format!("timed out after {limit:?}"))?
+}
+
+fn without_rows(version: u64) -> Committed {
+    Committed { version, lengths: Vec::new() }
 }
 
 fn hash(identity: &str) -> u64 {

@@ -1,4 +1,5 @@
 //! The stored form of a state: a CBOR map with the type's `version`, the `fields` that a reader must know, and the encoded `state`.
+//! A message has the same form.
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
@@ -37,10 +38,8 @@ impl OldState {
     /// It is no `T`, or has a field or variant that `T` would drop. A field that was never set does not count.
     pub fn decode<T: Serialize + DeserializeOwned>(&self) -> anyhow::Result<T> {
         let state: T = self.decode_lossy()?;
-        let is_whole =
-            Fields::of(&state).include(&self.fields) || self.is_contained_in(&|format| format.encode(&state));
         ensure!(
-            is_whole,
+            self.is_kept_by(&state),
             "it has fields that this type lacks; finish the deployment, or increase VERSION and migrate it"
         );
         Ok(state)
@@ -54,6 +53,10 @@ impl OldState {
         value::decode_changed(&self.state).map_err(|error| anyhow!(error))
     }
 
+    fn is_kept_by<T: Serialize + DeserializeOwned>(&self, decoded: &T) -> bool {
+        Fields::of(decoded).include(&self.fields) || self.is_contained_in(&|format| format.encode(decoded))
+    }
+
     /// Returns whether a value has all data of this state in one of its encodings.
     fn is_contained_in(&self, encode: &dyn Fn(Format) -> Result<Bytes, String>) -> bool {
         let mut encodings = [Format::Cbor, Format::Json].into_iter().flat_map(encode);
@@ -63,6 +66,44 @@ impl OldState {
     pub(super) fn parse(record: &[u8]) -> anyhow::Result<Self> {
         Ok(ciborium::from_reader(record)?)
     }
+}
+
+/// The stored form of a call with an idempotency key. It has the whole request, because a hash would change with the request's type.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RecordedOutcome {
+    pub(super) request: Bytes,
+    /// The encoded reply, or the handler's error.
+    pub(super) result: Result<Bytes, String>,
+}
+
+pub(super) fn encode_message<T: Serialize + DeserializeOwned>(version: u16, request: &T) -> Result<Bytes, String> {
+    let original = Original::new::<T>(request);
+    let (encoded, fidelity) = original.encode(None)?;
+    build_record(version, &original, encoded, fidelity, fields_of_copy::<T>)
+}
+
+/// Fails if `T` would drop a part of the message.
+pub(super) fn decode_message<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+    let record = OldState::parse(body).map_err(|error| error.to_string())?;
+    let request: T = value::decode_changed(&record.state)?;
+    if !record.is_kept_by(&request) {
+        return Err("it has fields that this node's request type lacks; deploy a version that has them".to_owned());
+    }
+    Ok(request)
+}
+
+fn build_record(
+    version: u16,
+    value: &Original<'_>,
+    state: Bytes,
+    fidelity: Fidelity,
+    fields_of_copy: FieldsOfCopy,
+) -> Result<Bytes, String> {
+    let fields = match fidelity {
+        Fidelity::Same => needed::fields(value, &state),
+        Fidelity::Changed => fields_of_copy(&state)?,
+    };
+    Ok(calls::encode(&OldState { version, fields, state }))
 }
 
 /// The latest state of an actor. It shows whether a call has changed the value, and undoes one that fails.
@@ -113,12 +154,9 @@ impl Snapshot {
             self.digest = value.digest();
             return Ok(None);
         }
-        let fields = match fidelity {
-            Fidelity::Same => needed::fields(value, &state),
-            Fidelity::Changed => fields_of_copy(&state)?,
-        };
-        *self = Self { state: state.clone(), digest: value.digest() };
-        Ok(Some(calls::encode(&OldState { version, fields, state })))
+        let record = build_record(version, value, state.clone(), fidelity, fields_of_copy)?;
+        *self = Self { state, digest: value.digest() };
+        Ok(Some(record))
     }
 }
 
@@ -196,6 +234,9 @@ mod tests {
         let record = b"\xa3gversion\x02ffields@estateB\x00\x07";
         assert_eq!(encode::<u8>(2, value::encode(&7).unwrap()).unwrap(), &record[..]);
         assert_eq!(OldState::parse(record).unwrap().decode::<f64>().unwrap(), 7.0);
+        assert_eq!(encode_message(2, &7).unwrap(), &record[..]);
+        let outcome = RecordedOutcome { request: "1".into(), result: Ok("2".into()) };
+        assert_eq!(calls::encode(&outcome), &b"\xa2grequestA1fresult\xa1bOkA2"[..]);
     }
 
     #[test]

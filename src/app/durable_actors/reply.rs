@@ -2,7 +2,10 @@
 
 use tokio::sync::oneshot;
 
-use super::{behavior::Response, definition::DurableError, store::SaveError};
+use super::{
+    definition::{DurableError, Response},
+    store::SaveError,
+};
 use crate::{app::key_actors::Payload, client::Opener};
 
 /// A call that has been handled.
@@ -10,12 +13,12 @@ pub(super) struct Call {
     pub(super) port: oneshot::Sender<Response>,
     pub(super) result: Result<Payload, DurableError>,
     pub(super) effect: Effect,
+    /// Whether its handler may run again if its state was outdated.
+    pub(super) is_repeatable: bool,
 }
 
 pub(super) enum Effect {
     None,
-    /// It has changed no state here, but may have called other actors.
-    Elsewhere,
     /// Later handlers wait for its save before they call others.
     Change(Opener),
 }
@@ -34,14 +37,14 @@ impl Call {
             (SaveError::Unknown(_), Effect::Change(_)) => DurableError::Unknown(cause.to_string()),
             _ => DurableError::NotApplied(cause.to_string()),
         };
-        let should_repeat = matches!((cause, &self.effect), (SaveError::Conflict, Effect::None));
+        let should_repeat = self.is_repeatable && matches!(cause, SaveError::Conflict);
         let _ = self.port.send(Response { result: Err(error), should_repeat });
     }
 
     /// Fails a call that has built on a failed round.
     pub(super) fn abandon(self) {
         let error = DurableError::NotApplied("the store has not confirmed the state that it built on".to_owned());
-        let should_repeat = matches!(self.effect, Effect::None);
+        let should_repeat = self.is_repeatable;
         let _ = self.port.send(Response { result: Err(error), should_repeat });
     }
 }

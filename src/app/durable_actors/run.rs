@@ -7,32 +7,35 @@ use tokio::{sync::oneshot, time::sleep};
 use tracing::{debug, warn};
 
 use super::{
-    behavior::Response,
-    definition::{Context, DurableError},
+    definition::{Context, DurableError, Response},
     host::InUse,
     instance::Turn,
+    outbox::Outbox,
     reply::{Call, Effect},
+    state::{Cause, Job},
     store::SaveError,
 };
 use crate::{
-    app::{
-        key_actors::Payload,
-        services::{deadlock::Task, isolated},
-    },
+    app::services::{deadlock::Task, isolated},
     client::{Barrier, Client},
-    core::services::commits::{Admitted, Round},
+    core::services::{
+        change::Change,
+        commits::{Admitted, Round},
+    },
 };
 
 impl InUse {
-    /// Handles a request, and replies at `port`. `running` is dropped when the handler has returned.
-    pub(super) async fn run(
-        self,
-        turn: Turn,
-        request: Payload,
-        running: oneshot::Sender<()>,
-        port: oneshot::Sender<Response>,
-    ) {
-        let first = self.handle(turn, request, port).await;
+    /// Starts a handler. The first receiver completes when that has returned, and the second has the response.
+    pub(super) fn start(self, turn: Turn, job: Job) -> (oneshot::Receiver<()>, oneshot::Receiver<Response>) {
+        let (port, response) = oneshot::channel();
+        let (running, returned) = oneshot::channel();
+        let host = self.host.clone();
+        host.shared().context.spawn(self.run(turn, job, running, port));
+        (returned, response)
+    }
+
+    async fn run(self, turn: Turn, job: Job, running: oneshot::Sender<()>, port: oneshot::Sender<Response>) {
+        let first = self.handle(turn, job, port).await;
         drop(running);
         // The next handler runs beside these rounds, because it may wait for one of their replies.
         let mut next = first;
@@ -42,35 +45,46 @@ impl InUse {
     }
 
     /// Runs the handler, and adds its call to the next round. Returns that if no round is running.
-    async fn handle(&self, mut turn: Turn, request: Payload, port: oneshot::Sender<Response>) -> Option<Round<Call>> {
+    async fn handle(&self, mut turn: Turn, job: Job, port: oneshot::Sender<Response>) -> Option<Round<Call>> {
         let host = &self.host;
         let slot = &mut *turn;
         let (state, epoch) = slot.state.as_mut().expect("a call is admitted only with a state");
         let client = Client::new(host.shared().clone()).behind(slot.last_change.clone());
-        let context = Context::new(client, self.key.clone(), host.home.resources.clone());
+        let Job { request, cause } = job;
+        let (message_id, basis) = cause.message().unzip();
+        let outbox = Outbox::new(host.sender.clone(), self.key.clone());
+        let context = Context::new(client, self.key.clone(), host.home.resources.clone(), outbox, message_id);
         let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
         let applied = tokio::select! {
             biased;
-            applied = task.run(isolated(state.apply(&*host.behavior, request, &context))) => applied,
-            reason = self.overdue() => Err(reason),
+            applied = task.run(isolated(state.apply(&*host.behavior, request, &cause, &context))) => applied,
+            reason = self.overdue(&cause) => Err(reason),
         };
         slot.state_bytes = state.memory_bytes(&*host.behavior);
         let (result, change) = match applied {
             Ok((reply, change)) => (Ok(reply), change),
-            Err(error) => (Err(DurableError::Handler(error)), None),
+            Err(error) => {
+                let mut change = Change::default();
+                cause.record(Err(error.clone()), &mut change);
+                (Err(DurableError::Handler(error)), change)
+            }
         };
-        let mut effect = if context.has_other_effects.load(Relaxed) { Effect::Elsewhere } else { Effect::None };
+        let change = (!change.is_empty()).then_some(change);
+        let is_plain_call = matches!(cause, Cause::Call);
+        let is_repeatable = !is_plain_call || (change.is_none() && !context.has_other_effects.load(Relaxed));
+        let mut effect = Effect::None;
         if change.is_some() {
             let (opener, barrier) = Barrier::new();
             slot.last_change = barrier;
             effect = Effect::Change(opener);
         }
-        let call = Call { port, result, effect };
-        if !host.settings.confirms_reads && change.is_none() && self.commits().is_saved(*epoch) {
+        let call = Call { port, result, effect, is_repeatable };
+        let needs_check = host.settings.confirms_reads || !is_plain_call;
+        if !needs_check && change.is_none() && self.commits().is_saved(*epoch) {
             call.reply();
             return None;
         }
-        let admitted = self.commits().handled(*epoch, call, change);
+        let admitted = self.commits().handled(*epoch, call, change, basis);
         match admitted {
             Admitted::Start(round) => return Some(round),
             Admitted::Queued => {}
@@ -80,13 +94,16 @@ impl InUse {
     }
 
     /// Completes when a running handler has to make way, and returns why.
-    async fn overdue(&self) -> String {
+    async fn overdue(&self, cause: &Cause) -> String {
         let actor = self.host.name();
         let id = &self.id.id;
         let limit = self.host.settings.handler_timeout.unwrap_or(self.host.shared().context.config.request_patience);
         let handoff_timeout = self.host.home.handoff_timeout;
         let blocks_calls = async {
             sleep(limit).await;
+            if cause.message().is_some() {
+                return format!("the handler was cancelled, because it ran for over {limit:?}; see HANDLER_TIMEOUT");
+            }
             warn!(actor, id, ?limit, "a handler has exceeded its time limit; it is cancelled once another call waits");
             self.moved.run_until_cancelled(self.is_awaited()).await;
             format!("the handler was cancelled, because it ran for over {limit:?} while another call or a move waited")
@@ -108,9 +125,12 @@ impl InUse {
     /// Carries out a round, and returns the next one.
     async fn commit(&self, round: Round<Call>) -> Option<Round<Call>> {
         let Round { expected, change, calls } = round;
-        match self.host.monitor.commit(&self.id, expected, change).await {
-            Ok(version) => {
-                let next = self.commits().succeeded(version);
+        match self.host.monitor.commit(&self.id, expected, change.as_deref()).await {
+            Ok(committed) => {
+                let next = self.commits().succeeded(committed.version);
+                if let Some(change) = &change {
+                    self.host.announce_rows(&self.key, change, &committed.lengths);
+                }
                 calls.into_iter().for_each(Call::reply);
                 next
             }

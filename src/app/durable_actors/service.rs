@@ -62,6 +62,10 @@ impl Service for DurableType {
             Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
+        let handlers = serve(handlers, service, &self.link, Host::on_wake);
+        let handlers = serve(handlers, service, &self.link, Host::on_list_ids);
+        let handlers = serve(handlers, service, &self.link, Host::on_list_pending);
+        let handlers = serve(handlers, service, &self.link, Host::on_discard);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
         let handlers = serve(handlers, service, &self.link, Host::on_settled);
         let handlers = serve(handlers, service, &self.link, Host::on_offer);
@@ -78,6 +82,9 @@ impl Service for DurableType {
                 host.keep_settling(),
                 host.keep_expiring(),
                 host.keep_announcing(),
+                host.keep_polling(),
+                host.keep_measuring_queues(),
+                host.keep_expiring_outcomes(),
                 host.monitor.keep_checking()
             );
         });

@@ -2,8 +2,56 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{behavior::Behavior, definition::Context, record::Snapshot};
-use crate::{app::key_actors::Payload, core::services::commits::Change, provider::BoxError};
+use bytes::Bytes;
+
+use super::{
+    behavior::Behavior,
+    definition::Context,
+    record::{RecordedOutcome, Snapshot},
+};
+use crate::{
+    app::{key_actors::Payload, services::calls},
+    core::services::{
+        change::{Change, MessageId, NewOutcome, RowSet, StateChange},
+        commits::RowRead,
+    },
+    provider::BoxError,
+};
+
+/// A request for a handler.
+pub(super) struct Job {
+    pub(super) request: Payload,
+    pub(super) cause: Cause,
+}
+
+pub(super) enum Cause {
+    Call,
+    /// A call whose idempotency key has no outcome yet, with its encoded request.
+    Once {
+        key: String,
+        request: Bytes,
+        retention_ms: u64,
+    },
+    /// A message or a timer, which `read` has found.
+    Message {
+        id: MessageId,
+        read: RowRead,
+    },
+}
+
+impl Cause {
+    /// Adds the outcome to `change`, if the call has an idempotency key.
+    pub(super) fn record(&self, result: Result<Bytes, String>, change: &mut Change) {
+        let Self::Once { key, request, retention_ms } = self else { return };
+        let record = calls::encode(&RecordedOutcome { request: request.clone(), result });
+        change.outcomes.insert(key.clone(), NewOutcome { retention_ms: *retention_ms, record });
+    }
+
+    pub(super) fn message(&self) -> Option<(MessageId, &RowRead)> {
+        let Self::Message { id, read } = self else { return None };
+        Some((*id, read))
+    }
+}
 
 pub(super) struct State {
     /// `None` from the start of a handler until its success, so that a failure or a cancellation undoes its changes.
@@ -24,22 +72,34 @@ impl State {
         &mut self,
         behavior: &dyn Behavior,
         request: Payload,
+        cause: &Cause,
         context: &Context,
-    ) -> Result<(Payload, Option<Change>), BoxError> {
+    ) -> Result<(Payload, Change), BoxError> {
         let mut value = match self.value.take() {
             Some(value) => value,
             None => behavior.decode(self.snapshot.state())?,
         };
         let reply = behavior.handle(&mut value, request, context).await?;
+        let rows = context.outbox().finish();
+        let mut change = rows.await?;
+        if let Some((id, RowRead { rows: RowSet::Queue(queue), .. })) = cause.message() {
+            change.consumed.insert(queue.clone(), vec![id]);
+        }
+        if matches!(cause, Cause::Once { .. }) {
+            let encoded = behavior.encode_reply(&reply).map_err(|error| format!("the reply {error}"))?;
+            cause.record(Ok(encoded), &mut change);
+        }
         if context.is_deleted.load(Relaxed) {
             *self = Self::load(behavior, None)?;
-            return Ok((reply, Some(Change::Delete)));
+            change.state = StateChange::Delete;
+            return Ok((reply, change));
         }
         let record = behavior
             .update(&mut self.snapshot, &value)
             .map_err(|error| format!("the state cannot be encoded: {error}"))?;
         self.value = Some(value);
-        Ok((reply, record.map(Change::Save)))
+        change.state = record.map_or(StateChange::Keep, StateChange::Save);
+        Ok((reply, change))
     }
 
     /// Estimates its memory. The value is inspected again only when its size has changed by a quarter.

@@ -5,7 +5,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::provider::BoxError;
+use crate::{
+    core::services::{
+        change::{Change, MessageId, QueueId},
+        message_tables::{DueQueue, QueueHead, StoredMessage},
+    },
+    key::Key,
+    provider::BoxError,
+};
 
 /// Names the state of one actor. Both parts are compared byte by byte.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,6 +21,16 @@ pub struct StateId {
     pub actor: &'static str,
     /// Its id as JSON, of at most 512 bytes.
     pub id: String,
+}
+
+impl StateId {
+    pub(crate) fn of(actor: &'static str, key: &Key) -> Self {
+        Self { actor, id: key.unescape().into_owned() }
+    }
+
+    pub(crate) fn queue(&self, name: String) -> QueueId {
+        QueueId { actor: self.actor, id: self.id.clone(), name }
+    }
 }
 
 /// What a [`Store`] has for one actor.
@@ -83,6 +100,11 @@ pub trait Store: Send + Sync + 'static {
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         Ok(None)
     }
+
+    /// Returns the extension for messages, timers, idempotency keys and listings, if the store has it. A wrapper has to pass this on.
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        None
+    }
 }
 
 #[async_trait]
@@ -106,4 +128,73 @@ impl<S: Store + ?Sized> Store for Arc<S> {
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         (**self).identity().await
     }
+
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        (**self).messages()
+    }
+}
+
+/// Whether a [`MessageStore`] can be used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MessageSupport {
+    /// Its tables are there.
+    Available,
+    /// The text says what an operator has to do. Calls that need no messages keep working.
+    Missing(String),
+}
+
+/// The result of [`MessageStore::commit`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committed {
+    /// The state's new version.
+    pub version: u64,
+    /// For each [appended](Change::appended) row, the [length](QueueHead::length) of its queue up to it. That may count rows which this
+    /// save has deleted.
+    pub lengths: Vec<u64>,
+}
+
+/// The extension of a [`Store`] for messages, timers and idempotency keys. [`store_suite`](crate::testing::store_suite)
+/// checks it too.
+///
+/// The rules of `Store` apply. Times are Unix milliseconds by the database's clock. Each method fails if the database does.
+#[async_trait]
+pub trait MessageStore: Send + Sync {
+    /// Creates the tables if necessary. A host calls this first, and again now and then.
+    async fn prepare(&self) -> Result<MessageSupport, BoxError>;
+
+    /// Durably applies all of `change` and advances the version, or does nothing. It conflicts unless the version is `expected` and all
+    /// consumed rows exist.
+    async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError>;
+
+    /// Returns the length of a queue, and up to `limit` of its oldest rows, as of one moment.
+    async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError>;
+
+    /// Returns the next `limit` distinct pairs of a past due time and a queue of the type `actor`, in that order. Each host calls this
+    /// every second, so its cost must follow neither the length of a queue nor the rows that are not due.
+    async fn due(&self, actor: &'static str, after: Option<&DueQueue>, limit: usize)
+    -> Result<Vec<DueQueue>, BoxError>;
+
+    /// Counts a failure of a message, stores the error, and makes it due after `delay_ms`. The message need not exist.
+    async fn postpone(&self, message: MessageId, delay_ms: u64, error: &str) -> Result<(), BoxError>;
+
+    /// Deletes a message to the actor `id`, and returns whether it existed.
+    async fn discard(&self, id: &StateId, message: MessageId) -> Result<bool, BoxError>;
+
+    /// Returns the next `limit` rows of the type of `after` that follow this queue and position, in that order.
+    async fn pending(
+        &self,
+        after: &QueueId,
+        position: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError>;
+
+    /// Returns the record for an idempotency key, unless it has expired.
+    async fn outcome(&self, id: &StateId, key: &str) -> Result<Option<Bytes>, BoxError>;
+
+    /// Deletes up to `limit` expired outcomes of the type `actor`, and returns their number.
+    async fn expire_outcomes(&self, actor: &'static str, limit: usize) -> Result<usize, BoxError>;
+
+    /// Returns the next `limit` ids with a state that have the type of `after` and follow it, in any fixed order. The empty id is first.
+    /// This must work even if the tables for messages are missing.
+    async fn ids(&self, after: &StateId, limit: usize) -> Result<Vec<String>, BoxError>;
 }

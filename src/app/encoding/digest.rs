@@ -28,7 +28,10 @@ pub(crate) struct Digest {
 impl Digest {
     /// Hashes `value`. If it serializes differently for JSON and for CBOR, both forms count.
     pub(super) fn of(value: &dyn Walkable) -> Self {
-        let mut hasher = Hasher { frames: Vec::with_capacity(8), ..Hasher::default() };
+        Self::with(Hasher { frames: Vec::with_capacity(8), ..Hasher::default() }, value)
+    }
+
+    fn with(mut hasher: Hasher, value: &dyn Walkable) -> Self {
         walk::observe(value, &mut hasher);
         if hasher.depends_on_format.get() {
             hasher.is_human_readable = true;
@@ -37,6 +40,19 @@ impl Digest {
         }
         hasher.digest
     }
+}
+
+/// Returns whether two values differ at most in the order within their maps and hash sets.
+pub(crate) fn is_equivalent<T: serde::Serialize>(first: &T, second: &T) -> bool {
+    let content = |value: &T| Digest::with(Hasher { orders_lists: true, ..Hasher::default() }, value).content;
+    content(first) == content(second)
+}
+
+/// Returns whether a collection is a list whose order is data.
+fn is_sequence(shape: Shape, slot: Slot) -> bool {
+    let Shape::List(collection) = shape else { return false };
+    let mut names = collection.into_iter().chain([slot.target()]).map(short_name);
+    !names.any(|name| name.ends_with("HashSet") || name.ends_with("HashMap") || name == "BinaryHeap")
 }
 
 fn mix(hash: u64, data: impl Hash) -> u64 {
@@ -48,6 +64,8 @@ struct Hasher {
     digest: Digest,
     /// The current part, and those that enclose it.
     frames: Vec<Frame>,
+    /// Whether the order of a list counts as content.
+    orders_lists: bool,
     is_human_readable: bool,
     depends_on_format: Cell<bool>,
 }
@@ -56,6 +74,7 @@ struct Hasher {
 struct Frame {
     slot: Slot,
     is_key: bool,
+    is_order_content: bool,
     /// Covers all but the entries of a collection.
     hash: u64,
     /// This is `None` unless the part is a collection.
@@ -120,7 +139,8 @@ impl Observer for Hasher {
     fn leave(&mut self) {
         let Some(frame) = self.frames.pop() else { return };
         let digest = &mut self.digest;
-        let hash = if frame.order.is_some() { mix(frame.hash, frame.sum) } else { frame.hash };
+        let entries = if frame.is_order_content { frame.sequence } else { frame.sum };
+        let hash = if frame.order.is_some() { mix(frame.hash, entries) } else { frame.hash };
         match frame.order {
             Some(Order::Promised) => digest.promised_order = digest.promised_order.wrapping_add(frame.sequence),
             Some(Order::OfUnknownMap) => digest.map_order = digest.map_order.wrapping_add(frame.sequence),
@@ -147,6 +167,7 @@ impl Observer for Hasher {
         }
         if let Some(frame) = self.frames.last_mut() {
             frame.order = Some(Order::of(shape, frame.slot));
+            frame.is_order_content = self.orders_lists && is_sequence(shape, frame.slot);
         }
     }
 

@@ -47,6 +47,7 @@ pub(super) struct Delivery<'a> {
     pub(super) group: &'a Group,
     pub(super) node: &'a NodeName,
     pub(super) key: &'a Key,
+    pub(super) is_repeatable: bool,
     /// Notified when the handler has returned without a reply.
     pub(super) deferred: Notify,
 }
@@ -67,7 +68,7 @@ impl Delivery<'_> {
             let reply = tokio::select! {
                 biased;
                 reply = replies.next() => reply,
-                _ = shared.lookup.view.wait_for(|view| !view.is_alive(self.node)), if self.protocol.is_repeatable() => None,
+                _ = shared.lookup.view.wait_for(|view| !view.is_alive(self.node)), if self.is_repeatable => None,
             };
             let node = self.node.clone();
             let line = match reply {
@@ -128,7 +129,7 @@ impl Delivery<'_> {
 }
 
 /// Returns the current group of an actor type, which this node need not host.
-pub(super) fn group(protocol: &Protocol, client: &Client) -> Arc<Group> {
+pub(crate) fn group(protocol: &Protocol, client: &Client) -> Arc<Group> {
     let id = (protocol.name(), protocol.version());
     let view = client.view();
     let mut groups = client.shared().context.services.actor_groups.lock().expect("no panic under this lock");

@@ -2,7 +2,12 @@
 
 use std::marker::PhantomData;
 
-use super::{actor::KeyActor, payload::Payload, protocol::Protocol, route::Route};
+use super::{
+    actor::KeyActor,
+    payload::Payload,
+    protocol::Protocol,
+    route::{ReplyKind, Route},
+};
 use crate::{
     client::{Client, MessageError},
     key::Key,
@@ -35,7 +40,13 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// # Errors
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
-        let route = Route { protocol: Protocol::of::<A>(), client: &self.client, key: &self.key, is_final: &|_| true };
+        let route = Route {
+            protocol: Protocol::of::<A>(),
+            client: &self.client,
+            key: &self.key,
+            idempotency_key: None,
+            classify: |_| ReplyKind::Final,
+        };
         route.ask(Payload::new(request)).await.map(Payload::downcast).map_err(|unanswered| unanswered.error)
     }
 

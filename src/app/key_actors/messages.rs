@@ -29,6 +29,8 @@ pub(crate) enum Order<R = Payload> {
     Deliver(R),
     /// Like `Ask` or `Deliver`, for a call that can be withdrawn.
     Call(Terms, R),
+    /// Like `Call`, for a durable actor and with an idempotency key.
+    Once(Terms, String, R),
 }
 
 /// What a caller sends beside its request. A host of durable actors would take a further field for a part of the request that it drops.
@@ -88,6 +90,7 @@ impl<R> Order<R> {
             Self::TakeOver(handoff) => Order::TakeOver(handoff),
             Self::Deliver(request) => Order::Deliver(convert(request)),
             Self::Call(terms, request) => Order::Call(terms, convert(request)),
+            Self::Once(terms, key, request) => Order::Once(terms, key, convert(request)),
         }
     }
 
@@ -98,6 +101,7 @@ impl<R> Order<R> {
             Self::TakeOver(handoff) => Order::TakeOver(handoff.clone()),
             Self::Deliver(request) => Order::Deliver(request),
             Self::Call(terms, request) => Order::Call(*terms, request),
+            Self::Once(terms, key, request) => Order::Once(*terms, key.clone(), request),
         }
     }
 }
@@ -169,6 +173,8 @@ mod tests {
         let call = Order::Call(Terms { id: CallId(1), version: 2, confirms: true }, 7);
         assert_eq!(serde_json::to_string(&call).unwrap(), r#"{"Call":[{"id":1,"version":2,"confirms":true},7]}"#);
         assert_eq!(serde_json::to_string(&Outcome::<u8>::Withdrawn).unwrap(), r#""Withdrawn""#);
+        let once = Order::Once(Terms { id: CallId(1), version: 2, confirms: true }, "k".to_owned(), 7);
+        assert_eq!(serde_json::to_string(&once).unwrap(), r#"{"Once":[{"id":1,"version":2,"confirms":true},"k",7]}"#);
         assert_eq!(encode(&Withdraw(CallId(7))), &b"\x07"[..]);
     }
 

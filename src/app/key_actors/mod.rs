@@ -54,11 +54,11 @@ pub use self::{
     handle::KeyActorHandle,
 };
 pub(crate) use self::{
-    attempt::Unanswered,
+    attempt::{Unanswered, group},
     intake::{Admission, Intake, Outcomes, Wishes, only},
     messages::{Claim, Offer, Order, Outcome, Release, Terms, Withdraw},
     payload::Payload,
     protocol::Protocol,
-    route::Route,
+    route::{ReplyKind, Route},
     service::ActorType,
 };

@@ -25,7 +25,7 @@ use crate::{
     client::{Client, MessageError},
     core::{
         membership::{Capability, MemberState},
-        services::Group,
+        services::{Group, reach::Unreachable},
     },
     key::{Key, NodeName},
     request::Undelivered,
@@ -40,8 +40,20 @@ pub(crate) struct Route<'a> {
     pub(crate) protocol: &'static Protocol,
     pub(crate) client: &'a Client,
     pub(crate) key: &'a Key,
-    /// Whether a reply ends the call. After any other one, the request is repeated.
-    pub(crate) is_final: &'a (dyn Fn(&Payload) -> bool + Sync),
+    /// With one, a call to a durable actor is repeated until its outcome is known.
+    pub(crate) idempotency_key: Option<&'a str>,
+    pub(crate) classify: fn(&Payload) -> ReplyKind,
+}
+
+/// What a reply says about its attempt.
+pub(crate) enum ReplyKind {
+    Final,
+    /// It had no effect, and is to be repeated.
+    Repeat,
+    /// It had no effect, for this reason.
+    NotApplied(String),
+    /// It may have had one.
+    Unknown(String),
 }
 
 /// What is known of a call when it times out.
@@ -93,6 +105,7 @@ impl Route<'_> {
         let shared = self.client.shared();
         self.client.pass_barrier().await?;
         let attempts = &mut progress.attempts;
+        let is_repeatable = self.protocol.is_repeatable() || self.idempotency_key.is_some();
         let mut retry = Retry::default();
         while !expiring.is_cancelled() {
             let group = attempt::group(self.protocol, self.client);
@@ -112,8 +125,13 @@ impl Route<'_> {
                 group: &group,
                 node,
                 key: self.key,
+                is_repeatable,
                 deferred: Notify::new(),
             };
+            if self.idempotency_key.is_some() && !group.view.supports(node, Capability::MESSAGES) {
+                let reason = Unreachable::OldHost(node.clone());
+                return Err(MessageError::NotSent(format!("{} cannot use ask_once: {reason}", self.protocol.name())));
+            }
             let id = group.view.supports(node, Capability::WITHDRAWALS).then(|| CallId(shared.context.next_call_id()));
             let encoded = self.protocol.encode(self.client, self.order(&delivery, id, &request))?;
             note(attempts, node, AttemptError::Timeout);
@@ -125,8 +143,19 @@ impl Route<'_> {
                     return Err(error);
                 }
             };
+            progress.may_have_acted = acted_before || self.protocol.is_repeatable();
             match outcome {
-                Ok(Ok(Outcome::Reply(reply))) if (self.is_final)(&reply) => return Ok(reply),
+                Ok(Ok(Outcome::Reply(reply))) => match (self.classify)(&reply) {
+                    ReplyKind::Repeat => note(attempts, node, AttemptError::Refused("the actor is moving".to_owned())),
+                    ReplyKind::NotApplied(reason) if acted_before => {
+                        note(attempts, node, AttemptError::Refused(reason))
+                    }
+                    ReplyKind::Unknown(reason) if is_repeatable => {
+                        progress.may_have_acted = true;
+                        note(attempts, node, AttemptError::Refused(reason));
+                    }
+                    _ => return Ok(reply),
+                },
                 Ok(Ok(Outcome::Withdrawn)) => {
                     note(attempts, node, AttemptError::Refused("the actor was busy until the timeout".to_owned()));
                 }
@@ -134,17 +163,22 @@ impl Route<'_> {
                 // The node has restarted without this actor type.
                 Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) if group.legacy.is_empty() => {}
                 Ok(Err(Unanswered { error, may_have_acted })) => {
-                    progress.may_have_acted = may_have_acted;
-                    return Err(error);
+                    progress.may_have_acted |= may_have_acted;
+                    // A host reports that it has stopped, or has too many calls.
+                    let may_pass = matches!(error, MessageError::Handler { .. });
+                    if self.idempotency_key.is_none() || !progress.may_have_acted || !may_pass {
+                        return Err(error);
+                    }
+                    note(attempts, node, AttemptError::Refused(error.to_string()));
                 }
                 Err(Undelivered { error, may_have_acted }) => {
                     note(attempts, node, error);
-                    if may_have_acted && !self.protocol.is_repeatable() {
+                    progress.may_have_acted |= may_have_acted;
+                    if may_have_acted && !is_repeatable {
                         return Err(failed(self.key, std::mem::take(attempts)));
                     }
                 }
             }
-            progress.may_have_acted = self.protocol.is_repeatable();
             expiring.run_until_cancelled(retry.pause(shared)).await;
         }
         Err(failed(self.key, std::mem::take(attempts)))
@@ -154,10 +188,11 @@ impl Route<'_> {
         let is_legacy = delivery.group.legacy.contains(delivery.node);
         let confirms = delivery.has_window() || (deadlock::is_in_task() && !is_legacy);
         let version = self.protocol.durable_version.unwrap_or(self.protocol.version());
-        match id {
-            Some(id) => Order::Call(Terms { id, version, confirms }, request),
-            None if confirms => Order::Deliver(request),
-            None => Order::Ask(request),
+        match (id, self.idempotency_key) {
+            (Some(id), Some(key)) => Order::Once(Terms { id, version, confirms }, key.to_owned(), request),
+            (Some(id), None) => Order::Call(Terms { id, version, confirms }, request),
+            (None, _) if confirms => Order::Deliver(request),
+            (None, _) => Order::Ask(request),
         }
     }
 

@@ -45,6 +45,8 @@ impl Capability<'static> {
     pub(crate) const WITHDRAWALS: Self = Self("withdrawals");
     /// Places durable actors by the [reports](super::StoreReport) about their stores. Only a node with services announces it.
     pub(crate) const STORES: Self = Self("stores");
+    /// Delivers the messages and timers of durable actors, and knows idempotency keys. Only a node with services announces it.
+    pub(crate) const MESSAGES: Self = Self("messages");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];

@@ -50,6 +50,7 @@ impl Services {
             (Capability::KEY_LOGS, has_current_services),
             (Capability::WITHDRAWALS, has_current_services),
             (Capability::STORES, has_current_services),
+            (Capability::MESSAGES, has_current_services),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());
         self.ids.iter().map(ServiceId::to_string).chain(set)

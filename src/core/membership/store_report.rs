@@ -10,6 +10,8 @@ pub(crate) struct StoreReport {
     pub(crate) identity: Option<u64>,
     pub(crate) rank: StoreRank,
     pub(crate) is_failing: bool,
+    /// Whether it has the tables for messages. `None` until the store has answered.
+    pub(crate) has_messages: Option<bool>,
 }
 
 /// How much a member's store counts when the stores of a type differ, the least first.
@@ -35,7 +37,12 @@ impl StoreReport {
         let rank: String =
             RANK_LETTERS.iter().filter(|(rank, _)| *rank == self.rank).map(|(_, letter)| letter).collect();
         let failing = if self.is_failing { "f" } else { "" };
-        format!("store:{actor}:{identity}:{rank}{failing}")
+        let messages = match self.has_messages {
+            Some(true) => "m",
+            Some(false) => "n",
+            None => "",
+        };
+        format!("store:{actor}:{identity}:{rank}{failing}{messages}")
     }
 
     fn parse(capability: &str) -> Option<(&str, Self)> {
@@ -45,7 +52,8 @@ impl StoreReport {
         let flags = parts.next()?;
         let rank =
             RANK_LETTERS.iter().find(|(_, letter)| flags.contains(*letter)).map_or(StoreRank::New, |(rank, _)| *rank);
-        Some((actor, Self { identity, rank, is_failing: flags.contains('f') }))
+        let has_messages = flags.contains(['m', 'n']).then(|| flags.contains('m'));
+        Some((actor, Self { identity, rank, is_failing: flags.contains('f'), has_messages }))
     }
 }
 
@@ -62,8 +70,13 @@ mod tests {
 
     #[test]
     fn the_announced_form_is_pinned() {
-        let full = StoreReport { identity: Some(0x1f3a), rank: StoreRank::Established, is_failing: true };
-        for (report, text) in [(full, "store:account:1f3a:ef"), (StoreReport::default(), "store:account::")] {
+        let full = StoreReport {
+            identity: Some(0x1f3a),
+            rank: StoreRank::Established,
+            is_failing: true,
+            has_messages: Some(true),
+        };
+        for (report, text) in [(full, "store:account:1f3a:efm"), (StoreReport::default(), "store:account::")] {
             assert_eq!(report.capability("account"), text);
             assert_eq!(StoreReport::parse(text), Some(("account", report)));
         }

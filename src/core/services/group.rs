@@ -41,6 +41,8 @@ pub(crate) struct Group {
     pub(crate) stores: Stores,
     /// Whether all participants place actors by those reports.
     pub(crate) respects_stores: bool,
+    /// A host that would deliver no messages of durable actors.
+    pub(crate) host_without_messages: Option<NodeName>,
     /// The members that are out of hosting. It is empty if that would leave no host, or if a member would not respect it.
     excused: Vec<NodeName>,
     version: u16,
@@ -80,6 +82,8 @@ impl Group {
         let stores = Stores::new(reports);
         let respects_stores =
             legacy.is_empty() && participants.iter().all(|it| view.supports(&it.node, Capability::STORES));
+        let mut nodes = participants.iter().map(|it| &it.node).chain(&legacy);
+        let host_without_messages = nodes.find(|node| !view.supports(node, Capability::MESSAGES)).cloned();
         let mut group = Self {
             view,
             participants,
@@ -88,6 +92,7 @@ impl Group {
             placement: 0,
             stores,
             respects_stores,
+            host_without_messages,
             excused: Vec::new(),
             version: id.version,
         };

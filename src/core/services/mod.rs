@@ -6,18 +6,25 @@
 //! | `handoff` | when an actor may start, and with which state |
 //! | `silence` | how long it waits for a host that may only be paused |
 //! | `commits` | when a durable actor saves and replies |
+//! | `change`, `message_tables` | what a save writes, and what a store makes of it |
+//! | `deliveries` | which of their messages are delivered next |
+//! | `reach` | whether a message can be delivered at all |
 //! | `stores` | which nodes have a store that may be used |
 //! | `rivalry` | what the hosts of durable actors do while some of them seem dead |
 //! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
 //! | `reload` | when a stale value is served |
 
+pub(crate) mod change;
 mod coherence;
 pub(crate) mod commits;
+pub(crate) mod deliveries;
 mod group;
 pub(crate) mod handoff;
 mod idle;
 mod key_log;
+pub(crate) mod message_tables;
+pub(crate) mod reach;
 mod reload;
 mod rivalry;
 mod silence;

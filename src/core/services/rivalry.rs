@@ -62,6 +62,10 @@ impl Rivalry {
         (is_dropped || !self.silent.is_empty()) && now < self.careful_until
     }
 
+    pub(crate) fn is_minority(&self) -> bool {
+        self.is_minority
+    }
+
     pub(crate) fn yields(&self, is_dropped: bool, now: Duration) -> bool {
         (is_dropped || self.is_minority) && now < self.yields_until
     }

@@ -45,6 +45,10 @@ impl Stores {
         Self(reports.into_iter().collect())
     }
 
+    pub(crate) fn reports(&self) -> impl Iterator<Item = (&NodeName, StoreReport)> {
+        self.0.iter().map(|(node, report)| (node, *report))
+    }
+
     pub(crate) fn is_failing(&self, node: &NodeName) -> bool {
         self.0.get(node).is_some_and(|report| report.is_failing)
     }
@@ -140,6 +144,7 @@ mod tests {
     fn differing(identities: &[i64]) -> Vec<bool> {
         let name = |number| NodeName::new(format!("n{number}")).unwrap();
         let report = |identity: i64| StoreReport {
+            has_messages: None,
             identity: Some(identity.unsigned_abs()).filter(|identity| *identity > 0),
             rank: if identity < 0 { StoreRank::Established } else { StoreRank::New },
             is_failing: false,
@@ -163,7 +168,7 @@ mod tests {
     #[test]
     fn a_rejected_node_takes_over_only_after_the_hosts_have_left_and_stops_if_they_return() {
         let [me, host] = ["me", "host"].map(|name| NodeName::new(name).unwrap());
-        let report = |identity, rank| StoreReport { identity: Some(identity), rank, is_failing: false };
+        let report = |identity, rank| StoreReport { identity: Some(identity), rank, ..StoreReport::default() };
         let mut own = report(1, StoreRank::New);
         let mut rejection = Rejection::default();
         let steps = [

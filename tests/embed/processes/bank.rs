@@ -46,6 +46,11 @@ async fn node() {
             }
         });
     }
+    report_members(&node).await;
+}
+
+/// Answers the commands of the parent process.
+pub(super) async fn report_members(node: &Node) {
     println!("reply {}", node.address());
     for line in std::io::stdin().lines() {
         let count: usize = line.unwrap().trim_start_matches("members ").parse().unwrap();

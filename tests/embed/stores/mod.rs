@@ -4,7 +4,7 @@
 
 mod batches;
 mod connections;
-mod servers;
+pub(crate) mod servers;
 mod setup;
 mod sqlite;
 mod standby;

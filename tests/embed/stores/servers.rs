@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::{common::eventually, postgres::Postgres};
 
-pub(super) async fn client(url: &str) -> Client {
+pub(crate) async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
@@ -31,7 +31,7 @@ pub(super) async fn execute(url: &str, sql: &str) {
     client(url).await.batch_execute(sql).await.unwrap();
 }
 
-pub(super) async fn count(client: &Client, sql: &str) -> i64 {
+pub(crate) async fn count(client: &Client, sql: &str) -> i64 {
     client.query_typed(sql, &[]).await.unwrap()[0].get(0)
 }
 

@@ -1,12 +1,15 @@
 //! The table: its creation, its grants, its identity, and rows of an earlier release.
 
-use datad_gossip::durable_actors::{OldState, PostgresStore, StateId, Store, Stored};
+use datad_gossip::durable_actors::{MessageStore, MessageSupport, OldState, PostgresStore, StateId, Store, Stored};
 
 use super::{
     assert_conflict, assert_fails, assert_not_applied, id, probe,
     servers::{database, execute, pool},
 };
-use crate::postgres::Postgres;
+use crate::{
+    durable_messages::{Log, assert_only_plain_calls_work},
+    postgres::Postgres,
+};
 
 #[tokio::test]
 async fn a_store_finds_or_creates_its_table() {
@@ -46,6 +49,13 @@ async fn the_documented_grants_are_sufficient_and_necessary(server: &Postgres) {
     let identity = PostgresStore::connect(&owner).await.unwrap().identity().await.unwrap();
     assert!(identity.is_some());
     assert_eq!(store.identity().await.unwrap(), identity);
+
+    let cluster = crate::durable::host::<Log>(store.clone()).await;
+    assert_only_plain_calls_work(&cluster.client(0), "cannot be created (permission denied").await;
+    let (_, rest) = rest.split_once("```sql\n").unwrap();
+    execute(&owner, rest.split_once("```").unwrap().0).await;
+    assert_eq!(store.prepare().await.unwrap(), MessageSupport::Available);
+    datad_gossip::testing::store_suite(store.clone()).await.unwrap();
 
     for right in ["SELECT", "INSERT", "UPDATE"] {
         execute(&owner, &format!("REVOKE {right} ON datad_actors FROM app")).await;

@@ -39,10 +39,34 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The handle of a task that ends with it, or with its runtime.
 pub(super) struct Batcher<R: Request>(mpsc::Sender<QueuedCall<R>>);
 
+/// A number of connections that some batchers use together.
+#[derive(Clone)]
+pub(super) struct ConnectionShare {
+    pool: Arc<ConnectionPool>,
+    permits: Arc<Semaphore>,
+    connections_max: usize,
+}
+
+impl ConnectionShare {
+    pub(super) fn new(pool: &Arc<ConnectionPool>, connections_max: usize) -> Self {
+        Self { pool: pool.clone(), permits: Arc::new(Semaphore::new(connections_max)), connections_max }
+    }
+}
+
+impl<R: Request + Clone> Batcher<R> {
+    /// Repeats a call once if its connection was dead.
+    pub(super) async fn call_repeatable(&self, request: R) -> Result<R::Reply, Failure> {
+        match self.call(request.clone()).await {
+            Err(failure) if failure.condemns_connections() => self.call(request).await,
+            result => result,
+        }
+    }
+}
+
 impl<R: Request> Batcher<R> {
-    pub(super) fn start(pool: Arc<ConnectionPool>, connections_max: usize, rows_max: usize) -> Self {
+    pub(super) fn start(share: &ConnectionShare, rows_max: usize) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUED_CALLS_MAX);
-        tokio::spawn(dispatch(receiver, pool, connections_max, rows_max));
+        tokio::spawn(dispatch(receiver, share.clone(), rows_max));
         Self(sender)
     }
 
@@ -58,13 +82,8 @@ impl<R: Request> Batcher<R> {
     }
 }
 
-async fn dispatch<R: Request>(
-    mut receiver: mpsc::Receiver<QueuedCall<R>>,
-    pool: Arc<ConnectionPool>,
-    connections_max: usize,
-    rows_max: usize,
-) {
-    let permits = Arc::new(Semaphore::new(connections_max));
+async fn dispatch<R: Request>(mut receiver: mpsc::Receiver<QueuedCall<R>>, share: ConnectionShare, rows_max: usize) {
+    let ConnectionShare { pool, permits, connections_max } = share;
     let mut queue = VecDeque::new();
     loop {
         if queue.is_empty() {
@@ -181,7 +200,7 @@ fn decode<R: Request>(
             rows.push(row);
         }
     }
-    R::replies(requests, &rows)
+    R::replies(requests, rows)
 }
 
 fn fail<R: Request>(ports: impl IntoIterator<Item = ReplyPort<R>>, failure: &Failure) {

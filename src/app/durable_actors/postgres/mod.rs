@@ -9,14 +9,18 @@
 
 mod batcher;
 mod certificate;
+mod commit;
 mod connect;
 mod failure;
+mod lookups;
+mod messages;
 mod pool;
 mod process_id;
 mod queue;
 mod settings;
 mod statements;
 mod tls;
+mod values;
 
 use std::{
     fmt,
@@ -38,14 +42,18 @@ use tokio::{
 };
 
 use self::{
-    batcher::Batcher,
+    batcher::{Batcher, ConnectionShare},
+    commit::Commit,
     connect::Connector,
     failure::Failure,
+    lookups::{ReadHead, ReadOutcome},
     pool::{ApplicationPool, ConnectionPool, ConnectionSource},
     settings::Settings,
-    statements::{CreateTable, Identify, REPLY_TIMEOUT, Read, ReadReply, STATEMENT_TIMEOUT, Write, WriteReply},
+    statements::{
+        CreateTable, Identify, REPLY_TIMEOUT, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script, Write, WriteReply,
+    },
 };
-use super::store::{SaveError, StateId, Store, Stored};
+use super::store::{Committed, MessageStore, SaveError, StateId, Store, Stored};
 use crate::provider::BoxError;
 
 /// Larger batches are hardly cheaper for each row, and a failure affects more calls.
@@ -56,7 +64,8 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(4);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// A [`Store`] in the table `datad_actors`, which it creates if necessary. Cheap to clone. It reconnects by itself.
+/// A [`Store`] in the tables `datad_actors`, `datad_messages` and `datad_outcomes`, which it creates if necessary.
+/// Cheap to clone. It reconnects by itself.
 ///
 /// Concurrent calls share statements. It works behind PgBouncer in transaction mode, and never reads from a standby. Keep
 /// `synchronous_commit` on. `docs/stores.md` describes the URL, TLS, timeouts and grants.
@@ -67,20 +76,28 @@ struct Database {
     source: ConnectionSource,
     /// The table is created only once. If it disappears later, calls fail instead of starting with empty states.
     has_table: AtomicBool,
+    has_message_tables: AtomicBool,
     /// Tasks and sockets work only while their runtime runs, so each runtime has its own.
     batchers: Mutex<Vec<(runtime::Id, Arc<Batchers>)>>,
 }
 
 /// Each kind of statement has its own share of the 16 connections, so that blocked writes do not block reads.
 struct Batchers {
-    writes: Batcher<Write>,
-    reads: Batcher<Read>,
-    /// For the writes of a rejected batch.
-    single_writes: Batcher<Write>,
-    /// For the reads of a rejected batch, and for large states.
-    single_reads: Batcher<Read>,
+    writes: BatcherPair<Write>,
+    commits: BatcherPair<Commit>,
+    reads: BatcherPair<Read>,
+    heads: BatcherPair<ReadHead>,
+    outcomes: BatcherPair<ReadOutcome>,
+    queries: Batcher<Script>,
+    updates: Batcher<Script>,
     create_table: Batcher<CreateTable>,
     identify: Batcher<Identify>,
+}
+
+struct BatcherPair<R: Request> {
+    batched: Batcher<R>,
+    /// For the calls of a rejected batch, and for large states.
+    single: Batcher<R>,
 }
 
 impl PostgresStore {
@@ -121,14 +138,19 @@ impl PostgresStore {
     }
 
     fn new(source: ConnectionSource) -> Self {
-        Self(Arc::new(Database { source, has_table: AtomicBool::new(false), batchers: Mutex::default() }))
+        Self(Arc::new(Database {
+            source,
+            has_table: AtomicBool::new(false),
+            has_message_tables: AtomicBool::new(false),
+            batchers: Mutex::default(),
+        }))
     }
 
     /// Returns the batchers of the current runtime, and starts them if necessary.
     fn batchers(&self) -> Arc<Batchers> {
         let current = runtime::Handle::current().id();
         let mut all = self.0.batchers.lock().expect("no panic under this lock");
-        all.retain(|(_, batchers)| batchers.writes.is_running());
+        all.retain(|(_, batchers)| batchers.identify.is_running());
         if let Some((_, batchers)) = all.iter().find(|(runtime, _)| *runtime == current) {
             return batchers.clone();
         }
@@ -157,7 +179,7 @@ impl PostgresStore {
     async fn read(&self, id: &StateId, wants_state: bool) -> Result<Stored, BoxError> {
         check_id(id)?;
         let batchers = self.ready().await?;
-        let mut batcher = &batchers.reads;
+        let mut batcher = &batchers.reads.batched;
         let mut is_retry = false;
         loop {
             let timeout = if is_retry { REPLY_TIMEOUT } else { FIRST_READ_TIMEOUT };
@@ -165,23 +187,36 @@ impl PostgresStore {
                 Ok(ReadReply::Found(stored)) => return Ok(stored),
                 Ok(ReadReply::Damaged) => return Err(format!("{id:?} has a negative version in datad_actors").into()),
                 // Neither happens to a single read.
-                Ok(ReadReply::TooLarge) | Err(Failure::BatchRejected) => batcher = &batchers.single_reads,
+                Ok(ReadReply::TooLarge) | Err(Failure::BatchRejected) => batcher = &batchers.reads.single,
                 Err(failure) if failure.condemns_connections() && !is_retry => is_retry = true,
                 Err(failure) => return Err(failure.into()),
             }
         }
     }
 
-    async fn write(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
+    async fn write_state(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
+        let write = Write { id: id.clone(), expected, state };
+        Ok(self.write(id, expected, write, |batchers| &batchers.writes).await?.version)
+    }
+
+    async fn write<R: Request<Reply = WriteReply> + Clone>(
+        &self,
+        id: &StateId,
+        expected: u64,
+        request: R,
+        select: fn(&Batchers) -> &BatcherPair<R>,
+    ) -> Result<Committed, SaveError> {
         check_id(id).map_err(SaveError::NotApplied)?;
         let batchers = self.ready().await.map_err(SaveError::NotApplied)?;
         let deadline = Instant::now() + STATEMENT_TIMEOUT;
-        let mut batcher = &batchers.writes;
+        let pair = select(&batchers);
+        let mut batcher = &pair.batched;
         let mut backoff = BACKOFF_MIN;
         let mut has_reconnected = false;
         loop {
-            match batcher.call(Write { id: id.clone(), expected, state: state.clone() }).await {
-                Ok(WriteReply::Written) => return Ok(expected + 1),
+            match batcher.call(request.clone()).await {
+                Ok(WriteReply::Written(lengths)) => return Ok(Committed { version: expected + 1, lengths }),
+                Ok(WriteReply::MessageGone) => return Err(SaveError::Conflict),
                 Ok(WriteReply::Skipped) => {
                     // If the version is the expected one, the row was locked.
                     if self.version(id).await.map_err(SaveError::NotApplied)? != expected {
@@ -190,10 +225,10 @@ impl PostgresStore {
                 }
                 Err(failure @ Failure::Unconfirmed(_)) => return Err(SaveError::Unknown(failure.into())),
                 Err(Failure::BatchRejected) => {
-                    batcher = &batchers.single_writes;
+                    batcher = &pair.single;
                     continue;
                 }
-                Err(failure) if failure.is_lock_conflict() => batcher = &batchers.single_writes,
+                Err(failure) if failure.is_lock_conflict() => batcher = &pair.single,
                 // After a failover, a new connection finds the new primary.
                 Err(failure) if failure.condemns_connections() && !has_reconnected => {
                     has_reconnected = true;
@@ -218,26 +253,26 @@ impl Store for PostgresStore {
     }
 
     async fn save(&self, id: &StateId, expected: u64, state: Bytes) -> Result<u64, SaveError> {
-        self.write(id, expected, Some(state)).await
+        self.write_state(id, expected, Some(state)).await
     }
 
     async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
-        self.write(id, expected, None).await
+        self.write_state(id, expected, None).await
     }
 
     async fn version(&self, id: &StateId) -> Result<u64, BoxError> {
         Ok(self.read(id, false).await?.version)
     }
 
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        Some(self)
+    }
+
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         const CANNOT_TELL: [SqlState; 3] =
             [SqlState::INSUFFICIENT_PRIVILEGE, SqlState::UNDEFINED_FUNCTION, SqlState::FEATURE_NOT_SUPPORTED];
         let batchers = self.ready().await?;
-        let mut result = batchers.identify.call(Identify).await;
-        if result.as_ref().is_err_and(Failure::condemns_connections) {
-            result = batchers.identify.call(Identify).await;
-        }
-        match result {
+        match batchers.identify.call_repeatable(Identify).await {
             Err(Failure::Rejected { code, .. }) if CANNOT_TELL.contains(&code) => Ok(None),
             result => Ok(result?),
         }
@@ -253,13 +288,35 @@ impl fmt::Debug for PostgresStore {
 impl Batchers {
     fn start(source: ConnectionSource) -> Self {
         let pool = Arc::new(ConnectionPool::new(source));
+        let share = |connections_max| ConnectionShare::new(&pool, connections_max);
+        let writes = [share(4), share(2)];
+        let reads = [share(4), share(2)];
+        let scripts = share(2);
         Self {
-            writes: Batcher::start(pool.clone(), 5, BATCH_ROWS_MAX),
-            reads: Batcher::start(pool.clone(), 4, BATCH_ROWS_MAX),
-            single_writes: Batcher::start(pool.clone(), 2, 1),
-            single_reads: Batcher::start(pool.clone(), 3, 1),
-            create_table: Batcher::start(pool.clone(), 1, usize::MAX),
-            identify: Batcher::start(pool, 1, usize::MAX),
+            writes: BatcherPair::start(&writes),
+            commits: BatcherPair::start(&writes),
+            reads: BatcherPair::start(&reads),
+            heads: BatcherPair::start(&reads),
+            outcomes: BatcherPair::start(&reads),
+            queries: Batcher::start(&scripts, 1),
+            updates: Batcher::start(&scripts, 1),
+            create_table: Batcher::start(&share(1), usize::MAX),
+            identify: Batcher::start(&share(1), usize::MAX),
+        }
+    }
+}
+
+impl<R: Request> BatcherPair<R> {
+    fn start([batched, single]: &[ConnectionShare; 2]) -> Self {
+        Self { batched: Batcher::start(batched, BATCH_ROWS_MAX), single: Batcher::start(single, 1) }
+    }
+}
+
+impl<R: Request + Clone> BatcherPair<R> {
+    async fn read(&self, request: R) -> Result<R::Reply, Failure> {
+        match self.batched.call_repeatable(request.clone()).await {
+            Err(Failure::BatchRejected) => self.single.call_repeatable(request).await,
+            result => result,
         }
     }
 }

@@ -12,13 +12,18 @@
 //! The table is accessed only by correlated subqueries and `ON CONFLICT`, never by a join. That leaves the planner no choice but
 //! one index lookup for each row, whatever its statistics say.
 
-use std::{str::FromStr, time::Duration};
+use std::time::Duration;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use deadpool_postgres::tokio_postgres::SimpleQueryRow;
 
-use super::failure::Failure;
+use super::{
+    failure::Failure,
+    values::{
+        decode_base64, malformed, of_primary, parsed, push_array, push_bytes, push_element, push_plain, push_texts,
+        text,
+    },
+};
 use crate::app::durable_actors::store::{StateId, Stored};
 
 /// The server ends a statement after this time, which is before a host gives up by default.
@@ -82,12 +87,12 @@ pub(super) enum Statement {
 
 /// A statement whose text has either its parameters or their values between `before` and `after`.
 pub(super) struct RowsStatement {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// Commands that run first.
-    preamble: &'static str,
-    before: &'static str,
-    parameters: &'static str,
-    after: &'static str,
+    pub(super) preamble: &'static str,
+    pub(super) before: &'static str,
+    pub(super) parameters: &'static str,
+    pub(super) after: &'static str,
 }
 
 /// A call that can share a statement with others of its kind.
@@ -114,7 +119,7 @@ pub(super) trait Request: Sized + Send + 'static {
     fn push_arguments(_batch: &[Self], _sql: &mut String) {}
 
     /// Returns one reply for each call, in their order.
-    fn replies(batch: &[Self], rows: &[SimpleQueryRow]) -> Result<Vec<Self::Reply>, Failure>;
+    fn replies(batch: &[Self], rows: Vec<SimpleQueryRow>) -> Result<Vec<Self::Reply>, Failure>;
 }
 
 /// Returns the message for `batch`, with a `tag` by which it can be cancelled. `prepared` lists the statements of the session,
@@ -128,7 +133,11 @@ pub(super) fn message<R: Request>(batch: &[R], tag: u64, prepared: Option<&mut V
          SET LOCAL enable_seqscan = off; "
     );
     let RowsStatement { name, preamble, before, parameters, after } = match R::STATEMENT {
-        Statement::Constant(text) => return sql + text,
+        Statement::Constant(text) => {
+            sql.push_str(text);
+            R::push_arguments(batch, &mut sql);
+            return sql;
+        }
         Statement::Rows(statement) => statement,
     };
     sql.push_str(preamble);
@@ -161,16 +170,20 @@ pub(super) fn cancellation(tag: u64) -> String {
     )
 }
 
-/// A save or a deletion. To write rows of other tables with it, make the statement a `WITH` query, and join them to its result.
+/// A save or a deletion.
+#[derive(Clone)]
 pub(super) struct Write {
     pub(super) id: StateId,
     pub(super) expected: u64,
     pub(super) state: Option<Bytes>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) enum WriteReply {
-    Written,
+    /// With the lengths of the queues that it has appended to.
+    Written(Vec<u64>),
+    /// A message that it consumes does not exist.
+    MessageGone,
     /// The row has another version, or is locked.
     Skipped,
 }
@@ -188,28 +201,24 @@ impl Request for Write {
         self.id.id.len() + self.state.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Adds a second for each MiB, because the statement timeout starts only after the upload.
     fn reply_timeout(&self) -> Duration {
-        REPLY_TIMEOUT + Duration::from_secs((self.size_bytes() >> 20) as u64)
+        write_timeout(self.size_bytes())
     }
 
     fn push_arguments(batch: &[Self], sql: &mut String) {
         push_array(sql, "text", batch, |sql, write| push_element(sql, write.id.actor));
-        sql.push(',');
-        push_array(sql, "text", batch, |sql, write| push_element(sql, &write.id.id));
-        sql.push(',');
-        push_array(sql, "bigint", batch, |sql, write| sql.push_str(&write.expected.cast_signed().to_string()));
-        sql.push(',');
-        push_array(sql, "text", batch, |sql, write| push_state(sql, write.state.as_deref()));
+        push_texts(sql, batch, |write| &write.id.id);
+        push_plain(sql, "bigint", batch, |write| write.expected.cast_signed());
+        push_bytes(sql, batch, |write| write.state.as_deref());
     }
 
-    fn replies(batch: &[Self], rows: &[SimpleQueryRow]) -> Result<Vec<WriteReply>, Failure> {
+    fn replies(batch: &[Self], rows: Vec<SimpleQueryRow>) -> Result<Vec<WriteReply>, Failure> {
         let mut replies = vec![WriteReply::Skipped; batch.len()];
-        for row in rows {
+        for row in &rows {
             let actor = text(row, 0).ok_or_else(malformed)?;
             let id = text(row, 1).ok_or_else(malformed)?;
             let index = batch.binary_search_by_key(&(actor, id), |write| (write.id.actor, &write.id.id));
-            replies[index.map_err(|_| malformed())?] = WriteReply::Written;
+            replies[index.map_err(|_| malformed())?] = WriteReply::Written(Vec::new());
         }
         Ok(replies)
     }
@@ -255,22 +264,18 @@ impl Request for Read {
         push_array(sql, "bigint", batch, |sql, read| sql.push_str(if read.wants_state { &share_bytes } else { "-1" }));
     }
 
-    fn replies(batch: &[Self], rows: &[SimpleQueryRow]) -> Result<Vec<ReadReply>, Failure> {
-        let (recovery, rows) = rows.split_first().ok_or_else(malformed)?;
-        if text(recovery, 0) != Some("f") {
-            return Err(Failure::Standby);
-        }
+    fn replies(batch: &[Self], rows: Vec<SimpleQueryRow>) -> Result<Vec<ReadReply>, Failure> {
         let mut replies = vec![ReadReply::Found(Stored::default()); batch.len()];
-        for row in rows {
-            let index: usize = number(row, 0)?;
+        for row in of_primary(&rows)? {
+            let index: usize = parsed(row, 0)?;
             let read = batch.get(index).ok_or_else(malformed)?;
-            let Ok(version) = number(row, 1) else {
+            let Ok(version) = parsed(row, 1) else {
                 replies[index] = ReadReply::Damaged;
                 continue;
             };
             let has_state = text(row, 2) == Some("t");
             replies[index] = match text(row, 3) {
-                Some(state) => ReadReply::Found(Stored { version, state: Some(decode_state(state)?) }),
+                Some(state) => ReadReply::Found(Stored { version, state: Some(decode_base64(state)?) }),
                 None if has_state && read.wants_state => ReadReply::TooLarge,
                 None => ReadReply::Found(Stored { version, state: None }),
             };
@@ -287,12 +292,13 @@ impl Request for CreateTable {
 
     const STATEMENT: Statement = Statement::Constant(CREATE);
 
-    fn replies(batch: &[Self], _: &[SimpleQueryRow]) -> Result<Vec<()>, Failure> {
+    fn replies(batch: &[Self], _: Vec<SimpleQueryRow>) -> Result<Vec<()>, Failure> {
         Ok(vec![(); batch.len()])
     }
 }
 
 /// Asks for the identity of the table.
+#[derive(Clone)]
 pub(super) struct Identify;
 
 impl Request for Identify {
@@ -300,81 +306,50 @@ impl Request for Identify {
 
     const STATEMENT: Statement = Statement::Constant(IDENTIFY);
 
-    fn replies(batch: &[Self], rows: &[SimpleQueryRow]) -> Result<Vec<Option<String>>, Failure> {
+    fn replies(batch: &[Self], rows: Vec<SimpleQueryRow>) -> Result<Vec<Option<String>>, Failure> {
         let identity = rows.first().and_then(|row| text(row, 0));
         Ok(vec![identity.map(str::to_owned); batch.len()])
     }
 }
 
-/// Appends an array as an escape string constant, whose meaning does not depend on `standard_conforming_strings`.
-fn push_array<T>(sql: &mut String, element_type: &str, items: &[T], push_item: impl Fn(&mut String, &T)) {
-    sql.push_str("E'{");
-    for (index, item) in items.iter().enumerate() {
-        if index > 0 {
-            sql.push(',');
-        }
-        push_item(sql, item);
-    }
-    sql.push_str("}'::");
-    sql.push_str(element_type);
-    sql.push_str("[]");
+/// Commands of one caller, which get a message of their own.
+#[derive(Clone)]
+pub(super) enum Script {
+    /// It follows a check for a standby.
+    Query(String),
+    Update(String),
 }
 
-/// Appends `text` with two levels of escaping: as an element of an array, and as part of the string constant around that.
-fn push_element(sql: &mut String, text: &str) {
-    sql.push('"');
-    for character in text.chars() {
-        match character {
-            '\'' => sql.push_str("''"),
-            '"' => sql.push_str(r#"\\""#),
-            '\\' => sql.push_str(r"\\\\"),
-            _ => sql.push(character),
+impl Request for Script {
+    type Reply = Vec<SimpleQueryRow>;
+
+    const STATEMENT: Statement = Statement::Constant("");
+
+    fn push_arguments(batch: &[Self], sql: &mut String) {
+        match &batch[0] {
+            Self::Query(text) => sql.push_str(&format!("SELECT pg_is_in_recovery(); {text}")),
+            Self::Update(text) => sql.push_str(text),
         }
     }
-    sql.push('"');
-}
 
-fn push_state(sql: &mut String, state: Option<&[u8]>) {
-    let Some(state) = state else {
-        sql.push_str("NULL");
-        return;
-    };
-    sql.push('"');
-    STANDARD.encode_string(state, sql);
-    sql.push('"');
-}
-
-/// Decodes the server's Base64, which has lines of 76 characters.
-fn decode_state(encoded: &str) -> Result<Bytes, Failure> {
-    let mut state = Vec::with_capacity(encoded.len() / 4 * 3);
-    for line in encoded.lines() {
-        STANDARD.decode_vec(line, &mut state).map_err(|_| malformed())?;
+    fn replies(batch: &[Self], mut rows: Vec<SimpleQueryRow>) -> Result<Vec<Self::Reply>, Failure> {
+        assert!(batch.len() == 1, "scripts are not batched");
+        if matches!(batch[0], Self::Query(_)) {
+            of_primary(&rows)?;
+            rows.remove(0);
+        }
+        Ok(vec![rows])
     }
-    Ok(state.into())
 }
 
-fn text(row: &SimpleQueryRow, column: usize) -> Option<&str> {
-    row.try_get(column).ok().flatten()
-}
-
-fn number<T: FromStr>(row: &SimpleQueryRow, column: usize) -> Result<T, Failure> {
-    text(row, column).and_then(|text| text.parse().ok()).ok_or_else(malformed)
-}
-
-fn malformed() -> Failure {
-    Failure::Unconfirmed("the result does not fit the statement; check the definition of datad_actors".to_owned())
+/// Adds a second for each MiB, because the statement timeout starts only after the upload.
+pub(super) fn write_timeout(size_bytes: usize) -> Duration {
+    REPLY_TIMEOUT + Duration::from_secs((size_bytes >> 20) as u64)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_array_escapes_quotes_and_backslashes() {
-        let mut sql = String::new();
-        push_array(&mut sql, "text", &[r#"a\'"}é"#, "NULL"], |sql, text| push_element(sql, text));
-        assert_eq!(sql, r#"E'{"a\\\\''\\"}é","NULL"}'::text[]"#);
-    }
 
     #[test]
     fn a_statement_is_prepared_once_and_only_in_a_private_session() {

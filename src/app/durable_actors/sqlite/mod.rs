@@ -3,7 +3,10 @@
 //! One thread writes and another reads, so no call blocks the runtime, and reads do not wait for the write lock. Writes that arrive
 //! during a commit share the next one.
 
+mod messages;
+
 use std::{
+    any::Any,
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -16,8 +19,8 @@ use futures::{FutureExt, future::BoxFuture};
 use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, TransactionBehavior};
 use tokio::sync::{mpsc, oneshot};
 
-use super::store::{SaveError, StateId, Store, Stored};
-use crate::provider::BoxError;
+use super::store::{MessageStore, SaveError, StateId, Store, Stored};
+use crate::{core::services::change::StateChange, provider::BoxError};
 
 /// Marks the file as ours. It is "dtad" in ASCII.
 const APPLICATION_ID: i32 = 0x6474_6164;
@@ -37,6 +40,20 @@ const CREATE: &str = "
     ) STRICT;
     CREATE TABLE datad_identity (identity TEXT NOT NULL) STRICT;
     INSERT INTO datad_identity VALUES (hex(randomblob(16)));";
+/// A file may lack these.
+const CREATE_MESSAGES: &str = "
+    CREATE TABLE IF NOT EXISTS datad_messages (
+        actor TEXT NOT NULL, id TEXT NOT NULL, queue TEXT NOT NULL, position INTEGER NOT NULL, message TEXT NOT NULL UNIQUE,
+        created_ms INTEGER NOT NULL, due_ms INTEGER NOT NULL, failures INTEGER NOT NULL DEFAULT 0, error TEXT, body BLOB NOT NULL,
+        PRIMARY KEY (actor, id, queue, position)
+    ) STRICT;
+    CREATE INDEX IF NOT EXISTS datad_messages_due ON datad_messages (actor, due_ms, id, queue);
+    CREATE TABLE IF NOT EXISTS datad_outcomes (
+        actor TEXT NOT NULL, id TEXT NOT NULL, key TEXT NOT NULL, expires_ms INTEGER NOT NULL, record BLOB NOT NULL,
+        PRIMARY KEY (actor, id, key)
+    ) STRICT;
+    CREATE INDEX IF NOT EXISTS datad_outcomes_expiry ON datad_outcomes (actor, expires_ms);";
+const ADVANCE: &str = "UPDATE datad_actors SET version = ?3 + 1 WHERE actor = ?1 AND id = ?2 AND version = ?3";
 const LOAD: &str = "SELECT version, state FROM datad_actors WHERE actor = ?1 AND id = ?2";
 const VERSION: &str = "SELECT version, NULL FROM datad_actors WHERE actor = ?1 AND id = ?2";
 const INSERT: &str =
@@ -55,17 +72,14 @@ pub struct SqliteStore {
     writes: mpsc::Sender<WriteCall>,
 }
 
-struct ReadCall {
-    sql: &'static str,
-    id: StateId,
-    reply: oneshot::Sender<Result<Stored, BoxError>>,
-}
+type ReadCall = Box<dyn FnOnce(&Connection) + Send>;
+type WriteResult = Box<dyn Any + Send>;
+type WriteOperation = Box<dyn FnOnce(&mut Transaction<'_>) -> rusqlite::Result<WriteResult> + Send>;
 
 struct WriteCall {
-    id: StateId,
-    expected: u64,
-    state: Option<Bytes>,
-    reply: oneshot::Sender<Result<u64, SaveError>>,
+    operation: WriteOperation,
+    size_bytes: usize,
+    reply: oneshot::Sender<Result<WriteResult, SaveError>>,
 }
 
 impl SqliteStore {
@@ -90,6 +104,7 @@ impl SqliteStore {
         let mut writer = connect(path)?;
         ensure!(!writer.is_readonly(rusqlite::MAIN_DB)?, "it is read-only; check its permissions");
         prepare_file(&mut writer)?;
+        writer.execute_batch(CREATE_MESSAGES)?;
         let random: String = writer.query_row("SELECT identity FROM datad_identity", (), |row| row.get(0))?;
         let identity = format!("sqlite:{random}:{}", file_identity(path)?);
         let reader = connect(path)?;
@@ -101,20 +116,52 @@ impl SqliteStore {
         Ok(Self { path: path.to_owned(), identity, reads, writes })
     }
 
-    async fn read(&self, sql: &'static str, id: &StateId) -> Result<Stored, BoxError> {
+    async fn read_state(&self, sql: &'static str, id: &StateId) -> Result<Stored, BoxError> {
+        let id = id.clone();
+        self.read(move |connection| read_row(connection, sql, &id)).await
+    }
+
+    async fn change_state(
+        &self,
+        id: &StateId,
+        expected: u64,
+        size_bytes: usize,
+        change: StateChange,
+    ) -> Result<u64, SaveError> {
+        let id = id.clone();
+        let is_written =
+            self.write(size_bytes, move |transaction| write_state(transaction, &id, expected, &change)).await?;
+        if is_written { Ok(expected + 1) } else { Err(SaveError::Conflict) }
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&Connection) -> Result<T, BoxError> + Send + 'static,
+    ) -> Result<T, BoxError> {
         let (reply, receiver) = oneshot::channel();
-        self.reads.send(ReadCall { sql, id: id.clone(), reply }).await.map_err(|_| self.stopped())?;
+        let call: ReadCall = Box::new(move |connection| {
+            if !reply.is_closed() {
+                let _ = reply.send(operation(connection));
+            }
+        });
+        self.reads.send(call).await.map_err(|_| self.stopped())?;
         receiver.await.map_err(|_| self.stopped())?.map_err(|cause| self.with_path(&cause))
     }
 
-    async fn write(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
+    /// Runs `operation` in the next transaction. It must change nothing if it fails.
+    async fn write<T: Send + 'static>(
+        &self,
+        size_bytes: usize,
+        operation: impl FnOnce(&mut Transaction<'_>) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, SaveError> {
         let (reply, receiver) = oneshot::channel();
-        let call = WriteCall { id: id.clone(), expected, state, reply };
+        let operation: WriteOperation = Box::new(|transaction| Ok(Box::new(operation(transaction)?)));
+        let call = WriteCall { operation, size_bytes, reply };
         self.writes.send(call).await.map_err(|_| SaveError::NotApplied(self.stopped()))?;
         match receiver.await {
             Ok(Err(SaveError::NotApplied(cause))) => Err(SaveError::NotApplied(self.with_path(&cause))),
             Ok(Err(SaveError::Unknown(cause))) => Err(SaveError::Unknown(self.with_path(&cause))),
-            Ok(result) => result,
+            Ok(result) => Ok(*result?.downcast().expect("it is the result of `operation`")),
             Err(_) => Err(SaveError::Unknown(self.stopped())),
         }
     }
@@ -131,23 +178,27 @@ impl SqliteStore {
 #[async_trait]
 impl Store for SqliteStore {
     async fn load(&self, id: &StateId) -> Result<Stored, BoxError> {
-        self.read(LOAD, id).await
+        self.read_state(LOAD, id).await
     }
 
     async fn save(&self, id: &StateId, expected: u64, state: Bytes) -> Result<u64, SaveError> {
-        self.write(id, expected, Some(state)).await
+        self.change_state(id, expected, state.len(), StateChange::Save(state)).await
     }
 
     async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
-        self.write(id, expected, None).await
+        self.change_state(id, expected, 0, StateChange::Delete).await
     }
 
     async fn version(&self, id: &StateId) -> Result<u64, BoxError> {
-        Ok(self.read(VERSION, id).await?.version)
+        Ok(self.read_state(VERSION, id).await?.version)
     }
 
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         Ok(Some(self.identity.clone()))
+    }
+
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        Some(self)
     }
 }
 
@@ -214,14 +265,12 @@ fn file_identity(path: &Path) -> std::io::Result<String> {
 
 fn serve_reads(connection: &Connection, mut calls: mpsc::Receiver<ReadCall>) {
     while let Some(call) = calls.blocking_recv() {
-        if !call.reply.is_closed() {
-            let _ = call.reply.send(read_row(connection, call.sql, &call.id));
-        }
+        call(connection);
     }
 }
 
 fn read_row(connection: &Connection, sql: &str, id: &StateId) -> Result<Stored, BoxError> {
-    let row = connection.prepare(sql)?.query_row((id.actor, &id.id), |row| row.try_into()).optional()?;
+    let row = connection.prepare_cached(sql)?.query_row((id.actor, &id.id), |row| row.try_into()).optional()?;
     let (version, state): (i64, Option<Vec<u8>>) = row.unwrap_or_default();
     Ok(Stored { version: version.try_into()?, state: state.map(Bytes::from) })
 }
@@ -242,7 +291,7 @@ fn serve_writes(mut connection: Connection, mut calls: mpsc::Receiver<WriteCall>
 }
 
 /// Applies `first` and the writes behind it. Even a conflict is reported only after the commit, because its cause may be in it.
-fn commit_group(transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc::Receiver<WriteCall>) {
+fn commit_group(mut transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc::Receiver<WriteCall>) {
     let queued = std::iter::from_fn(|| calls.try_recv().ok());
     let mut results = Vec::new();
     let mut size_bytes = 0;
@@ -250,7 +299,7 @@ fn commit_group(transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc
         if call.reply.is_closed() {
             continue;
         }
-        let result = write_row(&transaction, &call);
+        let result = (call.operation)(&mut transaction).map_err(|error| SaveError::NotApplied(error.into()));
         // Some errors, such as a full disk, roll back the whole transaction.
         if let Err(SaveError::NotApplied(cause)) = &result
             && transaction.is_autocommit()
@@ -260,7 +309,7 @@ fn commit_group(transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc
             }
             return;
         }
-        size_bytes += call.state.as_ref().map_or(0, Bytes::len);
+        size_bytes += call.size_bytes;
         results.push((call.reply, result));
         if size_bytes >= COMMIT_BYTES_MAX {
             break;
@@ -275,12 +324,16 @@ fn commit_group(transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc
     }
 }
 
-fn write_row(connection: &Connection, call: &WriteCall) -> Result<u64, SaveError> {
-    let sql = if call.expected == 0 { INSERT } else { UPDATE };
-    let values = (call.id.actor, &call.id.id, call.expected.cast_signed(), call.state.as_deref());
-    match connection.prepare(sql).and_then(|mut statement| statement.execute(values)) {
-        Ok(0) => Err(SaveError::Conflict),
-        Ok(_) => Ok(call.expected + 1),
-        Err(error) => Err(SaveError::NotApplied(error.into())),
-    }
+/// Returns false for a conflict.
+fn write_state(connection: &Connection, id: &StateId, expected: u64, change: &StateChange) -> rusqlite::Result<bool> {
+    let expected = expected.cast_signed();
+    let state = match change {
+        StateChange::Keep if expected != 0 => {
+            return Ok(connection.prepare_cached(ADVANCE)?.execute((id.actor, &id.id, expected))? > 0);
+        }
+        StateChange::Keep | StateChange::Delete => None,
+        StateChange::Save(state) => Some(&state[..]),
+    };
+    let sql = if expected == 0 { INSERT } else { UPDATE };
+    Ok(connection.prepare_cached(sql)?.execute((id.actor, &id.id, expected, state))? > 0)
 }

@@ -1,0 +1,267 @@
+//! Collects the messages and timers of one call, and refuses those that could not be saved or delivered.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::{monitor::Monitor, store::StateId};
+use crate::{
+    app::{
+        key_actors::{Protocol, group},
+        services::Retry,
+    },
+    client::Client,
+    core::services::{
+        change::{Change, MessageId, NewMessage, QueueId, whole_ms},
+        reach::{self, Unreachable},
+    },
+    key::Key,
+};
+
+/// The messages that may wait between one sender and one receiver.
+const QUEUE_LENGTH_MAX: u64 = 100_000;
+/// The messages and timers of one call, which are saved in one statement.
+const CALL_ROWS_MAX: usize = 10_000;
+const CALL_BYTES_MAX: usize = 16 << 20;
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// With the actor's id, a timer's name or an idempotency key has to fit into an index entry.
+const NAME_BYTES_MAX: usize = 512;
+/// A hundred years. Any database can add that to its time.
+pub(super) const DELAY_MAX: Duration = Duration::from_secs(36_525 * 86_400);
+
+/// Why a message or a timer was refused. Nothing of it is saved.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SendError {
+    /// The stores or the hosts do not allow it. A retry helps once the deployment has changed.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The id, name, delay or request cannot be stored, or the call has too many. A retry does not help.
+    #[error("{0}")]
+    Invalid(String),
+    /// Too many messages of this actor wait for this receiver. A retry helps once it has handled some.
+    #[error("{QUEUE_LENGTH_MAX} messages of this actor already wait for {0}; list its pending messages to see why")]
+    Full(String),
+}
+
+/// What the outboxes of one type share.
+pub(super) struct Sender {
+    client: Client,
+    protocol: &'static Protocol,
+    monitor: Arc<Monitor>,
+    /// The lengths of the queues that one call could fill. Each entry stands for many rows in the store, which bounds their number.
+    long_queues: Mutex<BTreeMap<QueueId, u64>>,
+    /// The types that have been sent to.
+    receivers: Mutex<BTreeMap<&'static str, Receiver>>,
+}
+
+struct Receiver {
+    protocol: &'static Protocol,
+    /// Such a type still takes messages after all its hosts have left and been forgotten.
+    was_reachable: bool,
+}
+
+pub(super) struct Outbox {
+    sender: Arc<Sender>,
+    key: Key,
+    change: Change,
+    size_bytes: usize,
+    /// How many messages it has for each long queue.
+    added: BTreeMap<QueueId, u64>,
+    /// The receivers whose hosts are still starting.
+    undecided: BTreeMap<&'static str, &'static Protocol>,
+}
+
+impl Sender {
+    pub(super) fn new(client: Client, protocol: &'static Protocol, monitor: Arc<Monitor>) -> Self {
+        Self { client, protocol, monitor, long_queues: Mutex::default(), receivers: Mutex::default() }
+    }
+
+    /// Fails unless this type may use messages, timers and idempotency keys.
+    pub(super) fn check_support(&self) -> Result<(), SendError> {
+        self.check_store()?;
+        match &group(self.protocol, &self.client).host_without_messages {
+            Some(node) => Err(self.unsupported(&Unreachable::OldHost(node.clone()).to_string())),
+            None => Ok(()),
+        }
+    }
+
+    fn check_store(&self) -> Result<(), SendError> {
+        self.monitor.messages().map(drop).map_err(|reason| self.unsupported(&reason))
+    }
+
+    pub(super) fn record_length(&self, queue: &QueueId, length: u64) {
+        if length + CALL_ROWS_MAX as u64 > QUEUE_LENGTH_MAX {
+            self.long_queues().insert(queue.clone(), length);
+        } else {
+            self.long_queues().remove(queue);
+        }
+    }
+
+    pub(super) fn long_queues(&self) -> MutexGuard<'_, BTreeMap<QueueId, u64>> {
+        self.long_queues.lock().expect("no panic under this lock")
+    }
+
+    pub(super) fn protocol_of(&self, receiver: &str) -> Option<&'static Protocol> {
+        self.receivers().get(receiver).map(|receiver| receiver.protocol)
+    }
+
+    fn reach(&self, protocol: &'static Protocol) -> Result<(), Unreachable> {
+        let local = self.client.shared().context.services.stores().get(protocol.name()).copied();
+        let verdict = reach::check(&group(protocol, &self.client), protocol.name(), self.monitor.identity(), local);
+        let mut receivers = self.receivers();
+        let receiver = receivers.entry(protocol.name()).or_insert(Receiver { protocol, was_reachable: false });
+        if receiver.was_reachable && matches!(verdict, Err(Unreachable::NoHost | Unreachable::Undecided)) {
+            return Ok(());
+        }
+        receiver.was_reachable = verdict.is_ok();
+        verdict
+    }
+
+    /// Waits until a starting host of the receiver has announced its store.
+    async fn await_reach(&self, receiver: &'static Protocol) -> Result<(), SendError> {
+        let shared = self.client.shared();
+        let decided = async {
+            let mut retry = Retry::default();
+            while self.reach(receiver) == Err(Unreachable::Undecided) {
+                retry.pause(shared).await;
+            }
+        };
+        let _ = timeout(self.monitor.request_limit(), decided).await;
+        self.reach(receiver).map_err(|reason| unreachable(receiver, &reason))
+    }
+
+    fn unsupported(&self, reason: &str) -> SendError {
+        SendError::Unsupported(format!("{} cannot use messages, timers or ask_once: {reason}", self.protocol.name()))
+    }
+
+    fn receivers(&self) -> MutexGuard<'_, BTreeMap<&'static str, Receiver>> {
+        self.receivers.lock().expect("no panic under this lock")
+    }
+}
+
+impl Outbox {
+    pub(super) fn new(sender: Arc<Sender>, key: Key) -> Self {
+        Self {
+            sender,
+            key,
+            change: Change::default(),
+            size_bytes: 0,
+            added: BTreeMap::new(),
+            undecided: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn send(&mut self, receiver: &'static Protocol, to: &Key, body: Bytes) -> Result<(), SendError> {
+        self.sender.check_support()?;
+        let is_undecided = match self.sender.reach(receiver) {
+            Ok(()) => false,
+            Err(Unreachable::Undecided) => true,
+            Err(reason) => return Err(unreachable(receiver, &reason)),
+        };
+        let name = format!("{}/{}", self.sender.protocol.name(), self.key.unescape());
+        let queue = StateId::of(receiver.name(), to).queue(name);
+        if let Some(length) = self.sender.long_queues().get(&queue) {
+            let added = self.added.entry(queue.clone()).or_default();
+            if length + *added >= QUEUE_LENGTH_MAX {
+                return Err(SendError::Full(format!("{} {}", queue.actor, queue.id)));
+            }
+            *added += 1;
+        }
+        let message = self.admit(queue, None, body)?;
+        self.change.sent.push(message);
+        if is_undecided {
+            self.undecided.insert(receiver.name(), receiver);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_timer(
+        &mut self,
+        actor: &'static str,
+        name: &str,
+        delay: Duration,
+        body: Bytes,
+    ) -> Result<(), SendError> {
+        let own = self.sender.protocol.name();
+        if actor != own {
+            return Err(SendError::Invalid(format!("{own} cannot set a timer of {actor}; use set_timer::<Self>")));
+        }
+        check_name("a timer's name", name).map_err(SendError::Invalid)?;
+        if delay > DELAY_MAX {
+            return Err(SendError::Invalid(format!("a timer's delay is {delay:?}, but the limit is 100 years")));
+        }
+        self.sender.check_support()?;
+        let queue = StateId::of(own, &self.key).queue(timer_queue(name));
+        let message = self.admit(queue, Some(whole_ms(delay)), body)?;
+        self.change.timers.insert(timer_queue(name), Some(message));
+        Ok(())
+    }
+
+    pub(super) fn cancel_timer(&mut self, name: &str) {
+        // No timer can have an invalid name.
+        if check_name("", name).is_ok() {
+            self.change.timers.insert(timer_queue(name), None);
+        }
+    }
+
+    pub(super) fn cancel_all_timers(&mut self) {
+        if self.sender.check_store().is_ok() {
+            self.change.cancel_all_timers();
+        }
+    }
+
+    /// Returns the rows of a handler that has succeeded.
+    pub(super) fn finish(&mut self) -> impl Future<Output = Result<Change, SendError>> + use<> {
+        let sender = self.sender.clone();
+        let change = std::mem::take(&mut self.change);
+        let undecided = std::mem::take(&mut self.undecided);
+        async move {
+            if !change.is_empty() {
+                sender.check_store()?;
+            }
+            for receiver in undecided.into_values() {
+                Box::pin(sender.await_reach(receiver)).await?;
+            }
+            Ok(change)
+        }
+    }
+
+    fn admit(&mut self, queue: QueueId, delay_ms: Option<u64>, body: Bytes) -> Result<NewMessage, SendError> {
+        if body.len() > MESSAGE_BYTES_MAX {
+            let reason = format!("the message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}", body.len());
+            return Err(SendError::Invalid(reason));
+        }
+        if self.change.rows() >= CALL_ROWS_MAX || self.size_bytes + body.len() > CALL_BYTES_MAX {
+            return Err(SendError::Invalid(format!(
+                "one call can have {CALL_ROWS_MAX} messages and timers, with {CALL_BYTES_MAX} bytes in all; \
+                 continue in a message to this actor"
+            )));
+        }
+        self.size_bytes += body.len();
+        let world = &self.sender.client.shared().context.world;
+        let id = MessageId(u128::from(world.seed()) << 64 | u128::from(world.seed()));
+        Ok(NewMessage { queue, id, delay_ms, body })
+    }
+}
+
+/// Checks a timer's name or an idempotency key.
+pub(super) fn check_name(what: &str, name: &str) -> Result<(), String> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains('\0') {
+        return Err(format!("{what} must have 1 to {NAME_BYTES_MAX} bytes, and no NUL character"));
+    }
+    Ok(())
+}
+
+fn timer_queue(name: &str) -> String {
+    format!("{}{name}", QueueId::TIMER_PREFIX)
+}
+
+fn unreachable(receiver: &Protocol, reason: &Unreachable) -> SendError {
+    SendError::Unsupported(format!("cannot send to {}: {reason}", receiver.name()))
+}

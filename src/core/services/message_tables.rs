@@ -1,0 +1,206 @@
+//! The rows of messages and outcomes, and tables of them in memory (pure). Times are Unix milliseconds by the store's clock.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::{Excluded, Unbounded},
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::change::{Change, MessageId, QueueId};
+
+/// A message or a timer in a store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredMessage {
+    /// Unique in the store.
+    pub id: MessageId,
+    /// One more than that of the newest row of its queue when it was appended, or 1.
+    pub position: u64,
+    /// When it was saved.
+    pub created_ms: u64,
+    /// When it may be delivered, once it is the oldest of its queue.
+    pub due_ms: u64,
+    /// How often it was postponed.
+    pub failures: u32,
+    /// Why it was last postponed.
+    pub error: Option<String>,
+    /// The encoded request.
+    pub body: Bytes,
+}
+
+/// The start of a queue.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QueueHead {
+    /// The number of positions from its oldest row to its newest, both included.
+    pub length: u64,
+    /// Its oldest rows in order, or none unless the first is due.
+    pub messages: Vec<StoredMessage>,
+}
+
+/// An entry of the index by due time. It stands for all rows of a queue with that time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DueQueue {
+    /// The due time of those rows.
+    pub due_ms: u64,
+    /// Their queue.
+    pub queue: QueueId,
+    /// For how long the queue's oldest row has existed and been due, or `None` if that is not due.
+    pub overdue_ms: Option<u64>,
+}
+
+/// The tables of the stores in memory and in the simulator. Its methods are those of `MessageStore`.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct MessageTables {
+    messages: BTreeMap<(QueueId, u64), StoredMessage>,
+    by_id: BTreeMap<MessageId, (QueueId, u64)>,
+    by_due: BTreeSet<(&'static str, u64, QueueId, u64)>,
+    /// Each with the time when it expires.
+    outcomes: BTreeMap<(&'static str, String, String), (u64, Bytes)>,
+}
+
+impl QueueHead {
+    /// A store may end `messages` once their bodies have this size.
+    pub const BYTES: usize = 64 << 10;
+}
+
+impl QueueId {
+    /// Returns a bound that sorts before all queues of the actor `id`.
+    pub(crate) fn before(actor: &'static str, id: &str) -> Self {
+        Self { actor, id: id.to_owned(), name: String::new() }
+    }
+}
+
+impl MessageTables {
+    /// Returns `None`, and changes nothing, if a consumed row is missing.
+    pub fn commit(&mut self, actor: &'static str, id: &str, change: &Change, now_ms: u64) -> Option<Vec<u64>> {
+        let mut deleted: Vec<MessageId> = change.consumed().collect();
+        if !deleted.iter().all(|message| self.by_id.contains_key(message)) {
+            return None;
+        }
+        let queue = |name: &str| QueueId { actor, id: id.to_owned(), name: name.to_owned() };
+        for name in change.cancelled() {
+            deleted.extend(self.rows(&queue(name)).map(|row| row.id));
+        }
+        if change.cancels_all_timers {
+            let is_timer =
+                |it: &QueueId| it.actor == actor && it.id == id && it.name.starts_with(QueueId::TIMER_PREFIX);
+            let rows = self.messages.range((queue(QueueId::TIMER_PREFIX), 0)..);
+            deleted.extend(rows.take_while(|((it, _), _)| is_timer(it)).map(|(_, row)| row.id));
+        }
+        for message in deleted {
+            self.remove(message);
+        }
+        for (key, outcome) in change.outcomes() {
+            let row = (now_ms + outcome.retention_ms, outcome.record.clone());
+            self.outcomes.insert((actor, id.to_owned(), key.to_owned()), row);
+        }
+        let mut lengths = Vec::new();
+        for message in change.appended() {
+            let row = StoredMessage {
+                id: message.id,
+                position: self.rows(&message.queue).next_back().map_or(1, |newest| newest.position + 1),
+                created_ms: now_ms,
+                due_ms: message.delay_ms.map_or(0, |delay_ms| now_ms + delay_ms),
+                failures: 0,
+                error: None,
+                body: message.body.clone(),
+            };
+            self.insert(message.queue.clone(), row);
+            lengths.push(self.length(&message.queue));
+        }
+        Some(lengths)
+    }
+
+    #[must_use]
+    pub fn head(&self, queue: &QueueId, limit: usize, now_ms: u64) -> QueueHead {
+        let limit = if self.overdue_ms(queue, now_ms).is_some() { limit } else { 0 };
+        QueueHead { length: self.length(queue), messages: self.rows(queue).take(limit).cloned().collect() }
+    }
+
+    #[must_use]
+    pub fn due(&self, actor: &'static str, after: Option<&DueQueue>, limit: usize, now_ms: u64) -> Vec<DueQueue> {
+        let mut found: Vec<DueQueue> = Vec::new();
+        while found.len() < limit {
+            let start = match found.last().or(after) {
+                Some(last) => (actor, last.due_ms, last.queue.clone(), u64::MAX),
+                None => (actor, 0, QueueId::before(actor, ""), 0),
+            };
+            let Some((_, due_ms, queue, _)) = self.by_due.range(start..).next() else { break };
+            if queue.actor != actor || *due_ms > now_ms {
+                break;
+            }
+            found.push(DueQueue { due_ms: *due_ms, queue: queue.clone(), overdue_ms: self.overdue_ms(queue, now_ms) });
+        }
+        found
+    }
+
+    pub fn postpone(&mut self, message: MessageId, due_ms: u64, error: &str) {
+        let Some((queue, row)) = self.remove(message) else { return };
+        self.insert(queue, StoredMessage { due_ms, failures: row.failures + 1, error: Some(error.to_owned()), ..row });
+    }
+
+    pub fn discard(&mut self, actor: &str, id: &str, message: MessageId) -> bool {
+        let is_there = self.by_id.get(&message).is_some_and(|(queue, _)| queue.actor == actor && queue.id == id);
+        if is_there {
+            self.remove(message);
+        }
+        is_there
+    }
+
+    #[must_use]
+    pub fn pending(&self, after: &QueueId, position: u64, limit: usize) -> Vec<(QueueId, StoredMessage)> {
+        let rows = self.messages.range((Excluded((after.clone(), position)), Unbounded));
+        let rows = rows.take_while(|((queue, _), _)| queue.actor == after.actor).take(limit);
+        rows.map(|((queue, _), row)| (queue.clone(), row.clone())).collect()
+    }
+
+    #[must_use]
+    pub fn outcome(&self, actor: &'static str, id: &str, key: &str, now_ms: u64) -> Option<Bytes> {
+        let (expires_ms, record) = self.outcomes.get(&(actor, id.to_owned(), key.to_owned()))?;
+        (now_ms < *expires_ms).then(|| record.clone())
+    }
+
+    pub fn expire_outcomes(&mut self, actor: &str, limit: usize, now_ms: u64) -> usize {
+        let expired = self.outcomes.iter().filter(|(key, (expires_ms, _))| key.0 == actor && *expires_ms <= now_ms);
+        let expired: Vec<_> = expired.take(limit).map(|(key, _)| key.clone()).collect();
+        for key in &expired {
+            self.outcomes.remove(key);
+        }
+        expired.len()
+    }
+
+    /// Lists all messages and timers.
+    pub fn all(&self) -> impl Iterator<Item = (&QueueId, &StoredMessage)> {
+        self.messages.iter().map(|((queue, _), row)| (queue, row))
+    }
+
+    fn rows(&self, queue: &QueueId) -> impl DoubleEndedIterator<Item = &StoredMessage> + use<'_> {
+        self.messages.range((queue.clone(), 0)..(queue.clone(), u64::MAX)).map(|(_, row)| row)
+    }
+
+    fn length(&self, queue: &QueueId) -> u64 {
+        let mut rows = self.rows(queue);
+        let Some(oldest) = rows.next() else { return 0 };
+        rows.next_back().unwrap_or(oldest).position - oldest.position + 1
+    }
+
+    fn overdue_ms(&self, queue: &QueueId, now_ms: u64) -> Option<u64> {
+        let oldest = self.rows(queue).next().filter(|row| row.due_ms <= now_ms)?;
+        Some(now_ms.saturating_sub(oldest.due_ms.max(oldest.created_ms)))
+    }
+
+    fn insert(&mut self, queue: QueueId, row: StoredMessage) {
+        self.by_due.insert((queue.actor, row.due_ms, queue.clone(), row.position));
+        self.by_id.insert(row.id, (queue.clone(), row.position));
+        self.messages.insert((queue, row.position), row);
+    }
+
+    fn remove(&mut self, message: MessageId) -> Option<(QueueId, StoredMessage)> {
+        let place = self.by_id.remove(&message)?;
+        let ((queue, position), row) = self.messages.remove_entry(&place)?;
+        self.by_due.remove(&(queue.actor, row.due_ms, queue.clone(), position));
+        Some((queue, row))
+    }
+}
