@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,6 +13,7 @@ use datad_gossip::{
 };
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use self::Step::*;
 use crate::{common::eventually, counter::patient, durable::host, durable_actor::Sqlite, logs::Warnings};
@@ -193,7 +195,7 @@ async fn what_could_not_be_delivered_is_refused() {
     assert_fails(ask(&cluster.await.unwrap().client(0), 1, [SendNote(None)]).await, "another store");
 
     let folder = tempfile::tempdir().unwrap();
-    let cluster = host::<Log>(std::sync::Arc::new(Sqlite::open(&folder.path().join("db")).unwrap())).await;
+    let cluster = host::<Log>(Arc::new(Sqlite::open(&folder.path().join("db")).unwrap())).await;
     assert_only_plain_calls_work(&cluster.client(0), "Store::messages").await;
 }
 
@@ -237,4 +239,42 @@ async fn ids_and_messages_are_listed_in_pages() {
         next = page.next;
     }
     assert_eq!(receivers, [first.items, second.items].concat());
+}
+
+/// Hangs on the first node.
+#[derive(Default, Serialize, Deserialize)]
+struct Gate;
+
+impl Durable for Gate {
+    const NAME: &str = "gate";
+    type Id = ();
+    type Request = ();
+    type Reply = ();
+
+    async fn handle(&mut self, (): (), context: &Context) -> anyhow::Result<()> {
+        if let Ok(entered) = context.resource::<Arc<Notify>>() {
+            entered.notify_one();
+            std::future::pending::<()>().await;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_shutdown_does_not_become_the_outcome_of_a_key() {
+    let store = MemoryStore::default();
+    let entered = Arc::new(Notify::new());
+    let resource = entered.clone();
+    let cluster = Cluster::with_config(2, patient(), move |number, node| match number {
+        0 => node.durable::<Gate>(store.clone()).resource(resource.clone()).handoff_timeout(Duration::from_secs(1)),
+        1 => node.durable::<Log>(store.clone()),
+        _ => node.durable::<Gate>(store.clone()),
+    });
+    let mut cluster = cluster.await.unwrap();
+    let gate = cluster.client(1).durable::<Gate>(&());
+    let call = tokio::spawn(async move { gate.ask_once("key", ()).await });
+    entered.notified().await;
+    cluster.add().await.unwrap();
+    cluster.stop(0).await;
+    assert_eq!(call.await.unwrap(), Ok(()));
 }

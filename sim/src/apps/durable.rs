@@ -76,7 +76,8 @@ pub(super) fn application(script: &Script) -> Application {
     application.final_checks.push(job(check));
     if availability::applies(script) {
         application.current.workloads.push(job(probe));
-        application.final_checks.push(job(check_load));
+        let nodes = script.cluster.nodes as u64;
+        application.final_checks.push(job(async move |_, env| check_load(&env, nodes)));
     }
     application
 }
@@ -89,10 +90,14 @@ async fn probe(client: Client, env: Env) {
     availability::probe(&env, "a call to a durable actor", call).await;
 }
 
-async fn check_load(_: Client, env: Env) {
+fn check_load(env: &Env, nodes: u64) {
     let calls =
         env.record(|history: &mut History| history.calls.len() as u64) + env.record(|probes: &mut Probes| probes.0);
-    let requests = env.connection().requests();
+    let polls = env.connection().polls();
+    // One a second for each of the two types, and some for changes of the hosts and for expired keys.
+    let polls_max = nodes * env.elapsed().as_secs() * 5 / 2;
+    env.judge(Violation::unless(polls <= polls_max, 53, || format!("{nodes} nodes polled the database {polls} times")));
+    let requests = env.connection().requests() - polls;
     // One load and one save.
     env.judge(Violation::unless(requests <= 2 * calls, 53, || {
         format!("{calls} calls made {requests} requests to the database")

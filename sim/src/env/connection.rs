@@ -55,13 +55,14 @@ struct State {
     triggered: Vec<Sickness>,
     faults_end: Duration,
     requests: u64,
+    polls: u64,
 }
 
 impl Connection {
     /// Creates a connection that belongs to no machine.
     pub(super) fn new(script: &Script, rng: StdRng, clock: Clock, trace: Trace) -> Self {
         let scripted = script.sicknesses.iter().filter(|sickness| sickness.kind.is_of_database()).cloned().collect();
-        let state = Mutex::new(State { rng, triggered: Vec::new(), faults_end: script.lasts, requests: 0 });
+        let state = Mutex::new(State { rng, triggered: Vec::new(), faults_end: script.lasts, requests: 0, polls: 0 });
         let triggers = Triggers::new(&script.triggers, clock.clone());
         Self { shared: Arc::new(Shared { state, scripted, triggers, clock, trace }), machine: "setup".into() }
     }
@@ -85,6 +86,11 @@ impl Connection {
         self.state().requests
     }
 
+    /// Returns how many of those were [polls](Connection::poll).
+    pub(crate) fn polls(&self) -> u64 {
+        self.state().polls
+    }
+
     /// Lists the faults of any machine that were present at some time since `since`.
     pub(crate) fn faults_since(&self, since: Duration) -> Vec<Sickness> {
         let now = self.shared.clock.now();
@@ -101,6 +107,7 @@ impl Connection {
 
     /// Runs a request that a node repeats all the time. It fires no trigger, so that those stay aimed at the application.
     pub(super) async fn poll<T>(&self, operation: impl FnOnce() -> T) -> Result<T, StoreError> {
+        self.state().polls += 1;
         self.execute(TriggerPoint::AfterRead, || (operation(), None)).await
     }
 

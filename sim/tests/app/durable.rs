@@ -22,6 +22,10 @@ enum Request {
     Pay(u64),
     /// Adds its own balance to this account.
     Copy(u64),
+    /// Has account 0 handle this as a message.
+    Send(Box<Request>),
+    /// Fails after this long.
+    Fail(Duration),
 }
 
 impl Durable for Account {
@@ -41,6 +45,11 @@ impl Durable for Account {
                 self.0 -= 1;
                 sleep(Duration::from_millis(300)).await;
                 context.client().durable::<Self>(&to).ask(Request::Add(1)).await?;
+            }
+            Request::Send(request) => context.send::<Self>(&0, *request)?,
+            Request::Fail(time) => {
+                sleep(time).await;
+                anyhow::bail!("it has failed");
             }
             Request::Copy(to) => {
                 context.client().durable::<Self>(&to).ask(Request::Add(self.0)).await?;
@@ -169,5 +178,22 @@ fn a_new_host_waits_for_the_handlers_and_saves_of_the_old_one() {
             }
         };
         join_all((0..24).map(|caller| call(caller / 2))).await;
+    }));
+}
+
+#[test]
+fn slow_messages_that_fail_hold_up_neither_calls_nor_other_senders() {
+    passes(bank("lasts = '60s'", async |bank, env| {
+        let second = Duration::from_secs(1);
+        for result in join_all((1..=20).map(|id| bank.ask(id, Request::Send(Request::Fail(second).into())))).await {
+            result.unwrap();
+        }
+        at(env, 8).await;
+        assert_eq!(tokio::time::timeout(3 * second, bank.ask(0, Request::Add(1))).await, Ok(Ok(1)));
+        // The first attempts take turns with the retries, so they need 40 s.
+        at(env, 50).await;
+        bank.ask(21, Request::Send(Request::Add(1).into())).await.unwrap();
+        sleep(3 * second).await;
+        assert_eq!(bank.ask(0, Request::Add(0)).await, Ok(2));
     }));
 }

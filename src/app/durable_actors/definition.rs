@@ -210,7 +210,7 @@ pub enum DurableError {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Response<R = Payload> {
     pub(super) result: Result<R, DurableError>,
-    /// Whether the call has built on an outdated state, and may be handled again.
+    /// Whether the call may be handled again, and that is likely to give a better result.
     pub(super) should_repeat: bool,
 }
 

@@ -77,7 +77,7 @@ impl Host {
             let response = call.response.await.ok()?;
             match response.result {
                 Ok(_) => {}
-                Err(_) if response.should_repeat => return Some(CONFLICT_DELAY),
+                Err(DurableError::NotApplied(_)) if response.should_repeat => return Some(CONFLICT_DELAY),
                 Err(DurableError::Handler(error) | DurableError::NotApplied(error)) => {
                     return self.postpone(&queue, message, &error, call.took).await;
                 }
@@ -105,6 +105,12 @@ impl Host {
         }
         let request = self.behavior.decode_message(&message.body);
         let request = request.map_err(|error| Refusal::NotApplied(format!("cannot decode the message: {error}")))?;
+        let gate = match message {
+            StoredMessage { failures: 1.., .. } => &instance.gates.retries,
+            StoredMessage { due_ms: 1.., .. } => &instance.gates.timers,
+            _ => &instance.gates.messages,
+        };
+        let _gate = gate.lock().await;
         let turn = self.prepare(instance).await?;
         if self.yields() {
             return Err(Refusal::Elsewhere);
@@ -127,8 +133,10 @@ impl Host {
         let error: String = error.chars().filter(|character| *character != '\0').take(ERROR_CHARACTERS_MAX).collect();
         let QueueId { actor, id, name: from } = queue;
         let failures = row.failures.saturating_add(1);
-        let text = "a message has failed and will be retried; later ones of its sender wait for it";
-        match self.warnings.message_failed.admit(context.uptime()) {
+        let text = "a message or a timer has failed, and will be retried";
+        // Each message is logged once, so that one which keeps failing hides no other.
+        let times = if row.failures == 0 { Some(1) } else { self.warnings.message_failed.admit(context.uptime()) };
+        match times {
             Some(times) => warn!(actor, id, from, message_id = %row.id, failures, ?retry_in, error, times, "{text}"),
             None => debug!(actor, id, from, message_id = %row.id, failures, ?retry_in, error, "{text}"),
         }

@@ -92,9 +92,9 @@ fn classify(unanswered: Unanswered) -> DurableError {
 fn kind_of<R: 'static>(response: &Payload) -> ReplyKind {
     let response = response.downcast_ref::<Response<R>>();
     match &response.result {
+        Err(DurableError::Unknown(reason)) if response.should_repeat => ReplyKind::Unknown(reason.clone()),
         _ if response.should_repeat => ReplyKind::Repeat,
         Err(DurableError::NotApplied(reason)) => ReplyKind::NotApplied(reason.clone()),
-        Err(DurableError::Unknown(reason)) => ReplyKind::Unknown(reason.clone()),
         _ => ReplyKind::Final,
     }
 }

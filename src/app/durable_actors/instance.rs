@@ -22,11 +22,20 @@ pub(super) struct Instance {
     pub(super) moved: CancellationToken,
     /// The queue of calls, first come first served.
     turn: Arc<tokio::sync::Mutex<Slot>>,
-    /// The number of calls in that queue.
+    pub(super) gates: DeliveryGates,
+    /// The number of calls that wait for their turn.
     waiting: watch::Sender<usize>,
     commits: Mutex<Commits<Call>>,
     /// The table's generation at its start, or `None` if other nodes may be running it too.
     generation: Option<u64>,
+}
+
+/// Each lets one delivery at a time wait for its turn. So a backlog of one kind holds up neither calls nor the other kinds.
+#[derive(Default)]
+pub(super) struct DeliveryGates {
+    pub(super) messages: tokio::sync::Mutex<()>,
+    pub(super) timers: tokio::sync::Mutex<()>,
+    pub(super) retries: tokio::sync::Mutex<()>,
 }
 
 pub(super) type Turn = OwnedMutexGuard<Slot>;
@@ -85,6 +94,7 @@ impl Instance {
             id,
             moved: CancellationToken::new(),
             turn: Arc::new(tokio::sync::Mutex::new(slot)),
+            gates: DeliveryGates::default(),
             waiting: watch::Sender::new(0),
             commits: Mutex::new(commits),
             generation,

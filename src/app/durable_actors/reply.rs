@@ -13,7 +13,7 @@ pub(super) struct Call {
     pub(super) port: oneshot::Sender<Response>,
     pub(super) result: Result<Payload, DurableError>,
     pub(super) effect: Effect,
-    /// Whether its handler may run again if its state was outdated.
+    /// Whether its handler may run again after a conflict, or a save with an unknown outcome.
     pub(super) is_repeatable: bool,
 }
 
@@ -37,7 +37,8 @@ impl Call {
             (SaveError::Unknown(_), Effect::Change(_)) => DurableError::Unknown(cause.to_string()),
             _ => DurableError::NotApplied(cause.to_string()),
         };
-        let should_repeat = self.is_repeatable && matches!(cause, SaveError::Conflict);
+        let may_help = matches!(cause, SaveError::Conflict) || matches!(error, DurableError::Unknown(_));
+        let should_repeat = self.is_repeatable && may_help;
         let _ = self.port.send(Response { result: Err(error), should_repeat });
     }
 

@@ -55,10 +55,21 @@ impl InUse {
         let outbox = Outbox::new(host.sender.clone(), self.key.clone());
         let context = Context::new(client, self.key.clone(), host.home.resources.clone(), outbox, message_id);
         let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
+        let is_plain_call = matches!(cause, Cause::Call);
         let applied = tokio::select! {
             biased;
             applied = task.run(isolated(state.apply(&*host.behavior, request, &cause, &context))) => applied,
-            reason = self.overdue(&cause) => Err(reason),
+            reason = self.overdue(&cause) => {
+                // A shutdown is no outcome of the request, so the next host handles that again.
+                if !is_plain_call && host.shared().context.services.departing.is_cancelled() {
+                    if let Some(read) = basis {
+                        self.commits().end_read(read);
+                    }
+                    let _ = port.send(Response { result: Err(DurableError::NotApplied(reason)), should_repeat: true });
+                    return None;
+                }
+                Err(reason)
+            }
         };
         slot.state_bytes = state.memory_bytes(&*host.behavior);
         let (result, change) = match applied {
@@ -70,7 +81,6 @@ impl InUse {
             }
         };
         let change = (!change.is_empty()).then_some(change);
-        let is_plain_call = matches!(cause, Cause::Call);
         let is_repeatable = !is_plain_call || (change.is_none() && !context.has_other_effects.load(Relaxed));
         let mut effect = Effect::None;
         if change.is_some() {

@@ -131,10 +131,13 @@ impl Host {
         loop {
             let group = self.group();
             let is_host = group.all_hosts().any(|host| host.name == *group.view.me());
-            if is_host
-                && let Ok(store) = self.monitor.messages()
-                && let Err(error) = self.poll(store).await
-            {
+            let others_have_messages = group.stores.reports().any(|(_, report)| report.has_messages == Some(true));
+            let result = match self.monitor.messages() {
+                Ok(store) if is_host => self.poll(store).await,
+                Err(reason) if is_host && others_have_messages && self.monitor.is_identified() => Err(reason),
+                _ => Ok(()),
+            };
+            if let Err(error) = result {
                 self.log_failed_poll(&error);
             }
             let changed = self.shared().lookup.view.wait_for(|_| self.group().placement != group.placement);

@@ -52,7 +52,7 @@ pub(crate) enum ReplyKind {
     Repeat,
     /// It had no effect, for this reason.
     NotApplied(String),
-    /// It may have had one.
+    /// It may have had one, and a repetition can find out.
     Unknown(String),
 }
 

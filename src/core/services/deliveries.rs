@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use super::change::QueueId;
 use crate::key::Key;
 
 /// Each running queue has a task and its oldest messages in memory. So many handlers can hang before other actors wait.
@@ -32,14 +33,21 @@ pub(crate) struct Deliveries {
 struct Queues {
     /// Those that wait or run.
     names: BTreeSet<String>,
-    waiting: VecDeque<String>,
+    /// These start first, because a backlog of messages would make them late.
+    waiting_timers: VecDeque<String>,
+    waiting_messages: VecDeque<String>,
     /// Those that were woken since they last started.
     woken: BTreeSet<String>,
 }
 
 impl Queues {
     fn is_ready(&self) -> bool {
-        !self.waiting.is_empty() && self.names.len() - self.waiting.len() < RUNNING_PER_ACTOR_MAX
+        let waiting = self.waiting_timers.len() + self.waiting_messages.len();
+        waiting > 0 && self.names.len() - waiting < RUNNING_PER_ACTOR_MAX
+    }
+
+    fn waiting(&mut self, name: &str) -> &mut VecDeque<String> {
+        if name.starts_with(QueueId::TIMER_PREFIX) { &mut self.waiting_timers } else { &mut self.waiting_messages }
     }
 }
 
@@ -50,9 +58,9 @@ impl Deliveries {
         self.update(key, |queues| {
             if queues.names.contains(&name) {
                 queues.woken.insert(name);
-            } else if has_room && queues.waiting.len() < WAITING_PER_ACTOR_MAX {
+            } else if has_room && queues.waiting(&name).len() < WAITING_PER_ACTOR_MAX {
                 queues.names.insert(name.clone());
-                queues.waiting.push_back(name);
+                queues.waiting(&name).push_back(name);
             }
         });
     }
@@ -64,7 +72,8 @@ impl Deliveries {
         }
         let key = self.ready.pop_front()?;
         let queues = self.actors.get_mut(&key).expect("a ready actor is listed");
-        let name = queues.waiting.pop_front().expect("a ready actor has a waiting queue");
+        let name = queues.waiting_timers.pop_front().or_else(|| queues.waiting_messages.pop_front());
+        let name = name.expect("a ready actor has a waiting queue");
         queues.woken.remove(&name);
         if queues.is_ready() {
             self.ready.push_back(key.clone());
@@ -77,7 +86,7 @@ impl Deliveries {
         self.running -= 1;
         self.update(key, |queues| {
             if queues.woken.remove(&name) {
-                queues.waiting.push_back(name);
+                queues.waiting(&name).push_back(name);
             } else {
                 queues.names.remove(&name);
             }
@@ -133,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_actor_leaves_room_for_others() {
+    fn a_blocked_actor_leaves_room_for_others_and_for_its_timers() {
         let [blocked, other] = ["a", "b"].map(|key| Key::new(key).unwrap());
         let mut deliveries = Deliveries::default();
         for number in 0..QUEUES_MAX {
@@ -143,7 +152,10 @@ mod tests {
         assert!(!deliveries.is_crowded());
         deliveries.wake(&other, "q".to_owned());
         assert_eq!(deliveries.start(), Some((other, "q".to_owned())));
+        deliveries.wake(&blocked, "timer:t".to_owned());
         deliveries.finished(&blocked, "0".to_owned());
+        assert_eq!(deliveries.start(), Some((blocked.clone(), "timer:t".to_owned())));
+        deliveries.finished(&blocked, "1".to_owned());
         assert_eq!(deliveries.start(), Some((blocked, RUNNING_PER_ACTOR_MAX.to_string())));
     }
 
