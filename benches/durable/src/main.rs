@@ -6,6 +6,7 @@
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
 //! ```
 
+mod bank;
 #[allow(dead_code, reason = "the tests use more of it")]
 #[path = "../../../tests/embed/postgres.rs"]
 mod postgres;
@@ -56,7 +57,8 @@ async fn main() -> anyhow::Result<()> {
         Some("rate") => compare_rates().await,
         Some("first") => compare_first_calls().await,
         Some("idle") => measure_idle_actors().await,
-        _ => anyhow::bail!("it takes one of `rate`, `first` and `idle`"),
+        Some("serve") => bank::serve().await,
+        _ => anyhow::bail!("it takes one of `rate`, `first`, `idle` and `serve`"),
     }
 }
 
