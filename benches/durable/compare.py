@@ -27,6 +27,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 DATABASE = "postgres://bank@127.0.0.1/postgres"
+CLUSTER_KEY = secrets.token_hex(32)
 ACCOUNTS = 10_000
 ROUNDS = 3
 TURN_SECONDS = 4
@@ -83,7 +84,7 @@ def start_postgres(folder: Path) -> None:
 
 def start_bank(folder: Path, name: str, port: int, store: str, **variables: str) -> System:
     variables |= {"BANK_PORT": str(port), "BANK_STORE": store, "DATAD_NAME": name, "DATAD_LISTEN": f"127.0.0.1:{port}"}
-    process = start(folder, HERE / "target/release/durable", "serve", **variables)
+    process = start(folder, HERE / "target/release/durable", "serve", DATAD_CLUSTER_KEY=CLUSTER_KEY, **variables)
     until(lambda: http(port, "/account/1/deposit", "1"))
     return System(name, port, port, [process])
 
@@ -145,7 +146,7 @@ def measure_idle_database() -> str:
 
 
 def measure_timers(folder: Path) -> None:
-    variables = {"DATAD_CLUSTER_KEY": secrets.token_hex(32), "DATAD_SEED": "127.0.0.1:8001"}
+    variables = {"DATAD_SEED": "127.0.0.1:8001"}
     nodes = [start_bank(folder, f"n{port}", port, DATABASE, **variables) for port in (8001, 8002, 8003)]
     print("without timers:", measure_idle_database(), flush=True)
     while sql("SELECT count(*) FROM datad_messages") < 100_000:
