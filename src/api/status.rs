@@ -42,6 +42,9 @@ pub struct Status {
     pub hot: usize,
     /// The number of fetches in progress in the cluster.
     pub fetching: usize,
+    /// The number of repositories whose mirrors lack what this node has served from the origin.
+    #[serde(default)]
+    pub pending_fetches: usize,
     /// The updates in progress on this node, oldest first.
     #[serde(default)]
     pub updates: Vec<RunningUpdate>,
@@ -156,6 +159,7 @@ impl From<crate::client::Status> for Status {
             lacking: documents(status.lacking),
             hot: status.hot,
             fetching: status.fetching,
+            pending_fetches: status.pending_fetches,
             updates: documents(status.updates),
             lanes: documents(status.lanes),
             draining: status.draining.map(Draining::from),

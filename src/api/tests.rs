@@ -39,6 +39,7 @@ fn status() -> crate::client::Status {
         lacking: vec![crate::client::Shortage { key: key("a"), replicas: 2, ready: 1, seconds: 5, reason: None }],
         hot: 2,
         fetching: 4,
+        pending_fetches: 7,
         lanes: Vec::new(),
         updates: vec![crate::client::RunningUpdate { key: key("b"), seconds: 8, bytes: 17, expected: Some(18) }],
         draining: None,
@@ -82,6 +83,7 @@ fn a_status_leaves_out_fields_without_a_value() {
     let text = concat!(
         r#"{"node":"n1","members":3,"observers":1,"keys":9,"under_replicated":1,"#,
         r#""lacking":[{"key":"a","replicas":2,"ready":1,"seconds":5,"reason":null}],"hot":2,"fetching":4,"#,
+        r#""pending_fetches":7,"#,
         r#""updates":[{"key":"b","seconds":8,"bytes":17,"expected":18}],"lanes":[],"#,
         r#""repairs_waiting":6,"repairs_running":7,"converged":true,"seeds":[{"address":"h:1","answers":true}],"#,
         r#""clocks_apart":[{"node":"n2","ahead_seconds":-90}],"settings_differ":[],"avoided":[{"node":"n3","failures":5}],"#,

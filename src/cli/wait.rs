@@ -88,6 +88,8 @@ fn remaining_work(status: &Status) -> String {
         counted(repairs, "replica is", "replicas are") + " being copied to this node"
     } else if status.fetching > 0 {
         counted(status.fetching, "key is", "keys are") + " being fetched"
+    } else if status.pending_fetches > 0 {
+        counted(status.pending_fetches, "mirror is", "mirrors are") + " catching up with what clients were served"
     } else if status.stale > 0 {
         counted(status.stale, "key has", "keys have") + " an outdated replica"
     } else if let Some(link) = link {

@@ -59,6 +59,8 @@ pub struct Status {
     pub hot: usize,
     /// Fetches under way.
     pub fetching: usize,
+    /// Repositories whose mirrors lack what this node has served from the origin, also while their fetches fail.
+    pub pending_fetches: usize,
     /// The updates that run on this node, the oldest first.
     pub updates: Vec<RunningUpdate>,
     /// The load of each lane on this node.

@@ -63,7 +63,8 @@ impl Client {
         let updates = self.updates();
         // A refresh can fetch a failed key without a `Fetching` claim.
         let is_held = |key: &Key| self.shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
-        let moves_keys = summary.fetching > 0 || !updates.iter().all(|update| is_held(&update.key));
+        let (pending_fetches, is_mirroring) = self.pending_fetches();
+        let moves_keys = summary.fetching > 0 || is_mirroring || !updates.iter().all(|update| is_held(&update.key));
         let origin_problems = health::origin_problems(&self.shared);
         let is_denied = origin_problems.iter().any(|one| one.kind == OriginProblemKind::Denied && one.held > 0);
         let waiting_for = self.waiting_for(balance.max_replicas);
@@ -79,6 +80,7 @@ impl Client {
             lacking: self.shortages_seen_here("", SHORTAGES_SHOWN).await,
             hot: self.shared.lookup.view.load().extra_replicas().len(),
             fetching: summary.fetching,
+            pending_fetches,
             updates,
             lanes: self.shared.ports.updater.queues().await.unwrap_or_default().lanes,
             draining: drain::progress(&self.shared),
@@ -109,6 +111,13 @@ impl Client {
             disk: self.shared.disk.watermarks().capacity(),
             trouble,
         }
+    }
+
+    /// Returns their number, and whether one of them has not failed so far.
+    fn pending_fetches(&self) -> (usize, bool) {
+        let table = self.shared.routing.pending_fetches.table();
+        let is_mirroring = table.iter().any(|(_, _, error)| error.is_none());
+        (table.len(), is_mirroring)
     }
 
     fn updates(&self) -> Vec<RunningUpdate> {

@@ -67,6 +67,7 @@ async fn own(shared: &Shared) -> Vec<Concern> {
         concerns.extend(Concern::of_handshake(&shared.lookup.view.load(), address, failure));
     }
     concerns.extend(shared.routing.fallbacks.concerns(shared.context.uptime()));
+    concerns.extend(shared.routing.pending_fetches.concerns());
     let is_late = shared.context.uptime() >= lone_start_delay(&shared.context.config.profile);
     let topic = if is_late { Topic::Unready } else { Topic::Starting };
     for (_, missing) in readiness::waits_for(shared).await {

@@ -52,8 +52,9 @@ pub use http;
 pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
 pub(crate) use self::mount::{ClientName, KeyFacts, MayRead, RequiresLogin};
+pub(crate) use self::scope::Unstored;
 #[doc(hidden)]
-pub use self::scope::{Scope, Scoped};
+pub use self::scope::{EarlyListing, Miss, Scope, Scoped};
 pub use self::{
     at_least::{AtLeast, NotAtLeast},
     blocks::{BlockMap, BlockSource},
@@ -75,7 +76,7 @@ pub use self::{
 pub(crate) use self::{
     blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
     errors::is_shortage,
-    freshness::{FRESH, REVOKED},
+    freshness::{FRESH, LISTED, REVOKED},
     header_names::BLOCK_MAP,
     messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, type_of},
     mount::{

@@ -46,6 +46,40 @@ impl<P: Into<String>> FromIterator<P> for Scope {
     }
 }
 
+/// What a response shows of the origin, and no copy may have yet. It is an extension of that response.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Unstored {
+    /// The names that it lists.
+    pub(crate) scope: Option<Scope>,
+    /// The parts that it sends.
+    pub(crate) parts: Vec<String>,
+    /// The names that the origin has for what it sends, each with its part.
+    pub(crate) tips: Vec<(String, String)>,
+}
+
+impl Unstored {
+    pub(crate) fn listing(scope: Scope) -> Self {
+        Self { scope: Some(scope), ..Self::default() }
+    }
+}
+
+/// Whether a listing that differs from the copy may be served before the copy is updated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EarlyListing {
+    /// Once the copy has these small parts, of which there are usually none.
+    After(Vec<String>),
+    /// Only after the update.
+    Wait,
+}
+
+/// What a request wants, and the copy lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Miss {
+    pub(crate) parts: Vec<String>,
+    /// Whether the origin has recently listed all of them.
+    pub(crate) is_listed: bool,
+}
+
 /// A provider that can check and update a part of a key, also while other updates of that key run.
 #[async_trait]
 pub trait Scoped: Send + Sync {
@@ -64,6 +98,45 @@ pub trait Scoped: Send + Sync {
 
     /// Fetches one part by its name, if the origin serves it, and returns the resulting version.
     async fn fetch_part(&self, key: &Key, part: &str, context: &UpdateContext) -> Result<DataVersion, UpdateError>;
+
+    /// Returns whether a request only lists names, so that a check alone can answer it.
+    fn is_listing(&self, _request: &Parts, _body: &[u8]) -> bool {
+        false
+    }
+
+    /// Decides about the listing that the latest validation of `scope` has found.
+    async fn early_listing(&self, _key: &Key, _scope: &Scope) -> EarlyListing {
+        EarlyListing::Wait
+    }
+
+    /// Returns whether a request for a key without a copy should be relayed before the key's fetch starts.
+    fn relays_first(&self, _key: &Key, _request: &Parts, _body: &[u8]) -> bool {
+        false
+    }
+
+    /// Returns `None` if there is no copy, or the request wants no parts.
+    async fn miss(&self, _key: &Key, _request: &Parts, _body: &[u8]) -> Option<Miss> {
+        None
+    }
+
+    /// Fetches only `wants`, unless the origin refuses one of them, and returns the resulting version.
+    async fn fetch_wants(
+        &self,
+        key: &Key,
+        wants: &[String],
+        context: &UpdateContext,
+    ) -> Result<DataVersion, UpdateError> {
+        let mut version = DataVersion::UNKNOWN;
+        for part in wants {
+            version = self.fetch_part(key, part, context).await?;
+        }
+        Ok(version)
+    }
+
+    /// Returns those of `parts` that the copy is known to lack.
+    async fn lacking(&self, _key: &Key, _parts: &[String]) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Returns whether the copy still needs its first full update.
     async fn is_partial(&self, key: &Key) -> bool;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Part:  the fetching node reports that its update is readable --> the request is served from there
+//!          a repository needs no running update: its leader relays the request, and the fetch waits for that
 //!   Begin: the response begins here; its rest is what the request waits for
 //! ```
 //!
@@ -16,18 +17,19 @@ use tokio::{
     sync::{oneshot, watch},
     time::timeout,
 };
+use tokio_util::sync::DropGuard;
 use tracing::debug;
 
 use super::{
-    fetch_on_miss::fetching,
-    partial::{EARLY_DELAY, part_of},
+    fetch_on_miss::{fetching, whom_to_ask},
+    partial::{EARLY_DELAY, ask_part},
     policy::is_prefetch,
     restart::restartable,
     route::{Router, Waiting},
 };
 use crate::{
     key::{Key, NodeName},
-    net::wire::calls::Progress,
+    net::wire::{Rejection, calls::Progress},
     provider::{Body, CacheOutcome, MissPolicy, PendingResponse, ServedBy},
     route_error::RouteError,
     runtime::{Shared, peers::Peers},
@@ -56,7 +58,7 @@ async fn respond(
     mut routing: BoxFuture<'static, Routed>,
     waits: oneshot::Receiver<Waiting>,
 ) -> Routed {
-    let Waiting { policy, request, readable } = tokio::select! {
+    let Waiting { policy, request, readable, head_start } = tokio::select! {
         biased;
         routed = &mut routing => return routed,
         Ok(waiting) = waits => waiting,
@@ -69,7 +71,7 @@ async fn respond(
             tokio::select! {
                 biased;
                 routed = routing => routed,
-                response = part(&shared, &key, &request, readable) => Ok(response),
+                response = part(&shared, &key, &request, readable, head_start) => Ok(response),
             }
         });
     }
@@ -109,28 +111,35 @@ async fn begin(
     }
 }
 
-/// Waits for a response from a running update.
+/// Waits for a response from a running update, or a relayed one. The fetch starts when `head_start` is dropped.
 async fn part(
     shared: &Arc<Shared>,
     key: &Key,
     request: &Request<Bytes>,
     mut readable: watch::Receiver<Option<NodeName>>,
+    mut head_start: Option<DropGuard>,
 ) -> Response<Body> {
+    let is_repository = shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some());
     let mut delay = if request.headers().contains_key(header::RANGE) { RANGE_DELAY } else { EARLY_DELAY };
     loop {
         let node = tokio::select! {
             biased;
+            () = std::future::ready(()), if head_start.is_some() => whom_to_ask(shared, key),
             Ok(()) = readable.changed() => readable.borrow().clone(),
-            () = tokio::time::sleep(delay) => fetching(shared, key),
+            () = tokio::time::sleep(delay) => if is_repository { whom_to_ask(shared, key) } else { fetching(shared, key) },
         };
+        let _head_start = head_start.take();
         let Some(node) = node else { continue };
-        if let Some(mut response) = part_of(shared, key, &node, request).await {
-            if needs_length(request) && !response.headers().contains_key(header::CONTENT_LENGTH) {
-                break;
+        match ask_part(shared, key, &node, request).await {
+            Ok(response) if needs_length(request) && !response.headers().contains_key(header::CONTENT_LENGTH) => break,
+            Ok(mut response) => {
+                debug!(%key, %node, "served before its fetch has ended");
+                response.extensions_mut().insert(ServedBy { node, outcome: CacheOutcome::Miss });
+                return restartable(shared, key, request, response);
             }
-            debug!(%key, %node, "served from a running update");
-            response.extensions_mut().insert(ServedBy { node, outcome: CacheOutcome::Miss });
-            return restartable(shared, key, request, response);
+            // It has declined, and would do so again.
+            Err(Some(Rejection::Malformed(_))) => break,
+            Err(_) => {}
         }
         delay = (2 * delay).min(BACKOFF_MAX);
     }

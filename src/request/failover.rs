@@ -20,12 +20,12 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::{origin_check::until_overdue, stale_warning, validator::validate_here};
+use super::{origin_check::until_overdue, scoped_update, served_early, stale_warning, validator::validate_here};
 use crate::{
     core::{
         placement::FAILOVERS_MAX,
         registry::HolderState,
-        router::{StaleReason, Validated},
+        router::{Awaits, StaleReason, Validated},
         updater::{Elsewhere, NodeFault, OriginAccess},
     },
     key::{Key, NodeName},
@@ -36,7 +36,7 @@ use crate::{
             calls::{self, FetchKind},
         },
     },
-    provider::UpdateReason,
+    provider::{UpdateError, UpdateReason},
     runtime::{
         Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest, validations::ValidationTerms,
     },
@@ -268,7 +268,23 @@ pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &Validation
         outcome => outcome,
     };
     stale_warning::record(shared, key, &outcome);
-    Ok(outcome)
+    Ok(Box::pin(refuse_older_tip(shared, key, terms, &outcome)).await.unwrap_or(outcome))
+}
+
+/// Fails a stale listing that would take a reference back for a client that has fetched its new tip.
+async fn refuse_older_tip(
+    shared: &Shared,
+    key: &Key,
+    terms: &ValidationTerms,
+    outcome: &Validated,
+) -> Option<Validated> {
+    let Validated::Stale(cause) = outcome else { return None };
+    if terms.awaits != Awaits::Listing || shared.context.is_offline {
+        return None;
+    }
+    let name = served_early::lacking_tip(shared, key, &terms.scope).await?;
+    let reason = format!("clients have fetched a newer {name} than the mirror has, and {cause}");
+    Some(Validated::UpdateFailed(scoped_update::reply(shared, UpdateError::Unavailable(reason))))
 }
 
 /// Returns the origin's last answer if that keeps clients from the copy, because an outage must not bring the copy back.

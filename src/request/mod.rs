@@ -16,6 +16,7 @@
 //!     |------- failed or slow: the next of the holders ---------------|
 //!     v                                                               |
 //!   verdict -- outdated: the next holder -----------------------------|
+//!     |------- a repository lacks its wants: unstored ----------------|----------> response
 //!     |------- incomplete at all holders: fetch_missing --------------+
 //!     v
 //!   prebuffer, then resume and stall_probe while the body streams ---------------> response
@@ -27,7 +28,7 @@
 //! The decisions are in `core/router`. A request reads snapshots, and waits for an actor only if data must be fetched. If the local
 //! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair. A fetch or validation
 //! that fails for a reason of the node's own goes through `failover`. A request from a lower tier passes `loop_check` before either.
-//! `zone_reads` reports the reads that left the zone.
+//! What a client gets of a repository before a copy has it becomes a `pending_fetch`. `zone_reads` reports the reads that left the zone.
 
 mod age;
 mod attempt;
@@ -51,8 +52,9 @@ mod message;
 mod origin_check;
 mod origin_gate;
 pub(crate) mod origin_verdict;
-mod partial;
+pub(crate) mod partial;
 mod pass_through;
+pub(crate) mod pending_fetch;
 mod policy;
 mod prebuffer;
 mod refetch_lost_version;
@@ -64,11 +66,13 @@ mod revalidate;
 mod route;
 mod scoped_update;
 mod served_body;
+mod served_early;
 pub(crate) mod service;
 mod stale_warning;
 mod stall_probe;
 #[cfg(test)]
 mod tests;
+mod unstored;
 mod validator;
 pub(crate) mod zone_reads;
 

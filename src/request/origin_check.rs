@@ -19,7 +19,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, error, warn};
 
 use crate::{
-    core::router::{StaleReason, Subject, Wait},
+    core::{
+        membership::Capability,
+        router::{StaleReason, Subject, Wait},
+    },
     key::Key,
     net::wire::Ensured,
     provider::{
@@ -222,7 +225,8 @@ impl OriginCheck {
 
     async fn call_provider(&self, call: OriginCall) -> (Result<Validation, UpdateError>, UpstreamAge) {
         let Self { provider, key, scope, .. } = self;
-        let check = match provider.scoped(key).filter(|_| !scope.is_all()) {
+        let is_scoped = !scope.is_all() || self.shared.lookup.view.load().all_support(Capability::SCOPES);
+        let check = match provider.scoped(key).filter(|_| is_scoped) {
             Some(scoped) => scoped.validate_scope(key, scope),
             None => provider.validate(key),
         };

@@ -49,9 +49,13 @@ pub(super) async fn admit(shared: &Shared, key: &Key, cost: Cost) -> Result<Opti
 impl OriginGate for Gate {
     async fn pass(&self, cost: Cost, call: BoxFuture<'_, OriginResult>) -> OriginResult {
         let Self { shared, key } = self;
+        let relay = match cost {
+            Cost::Download => Some(shared.routing.relays.acquire(key).await),
+            Cost::Check => None,
+        };
         let permit = admit(shared, key, cost).await?;
         let (result, upstream) = shared.routing.tiers.origin_call(key, Some(Duration::ZERO)).run(call).await;
-        // The running update reports on the origin's health.
+        // The update that follows reports on the origin's health.
         if let Err(error @ UpdateError::Later { .. }) = &result {
             shared.routing.origins.record(key, Some(error));
         }
@@ -60,6 +64,6 @@ impl OriginGate for Gate {
         }
         let meter = shared.traffic.usage.meter(key).clone();
         let count = move |frame: &Frame<Bytes>| meter.count_fetched(frame.data_ref().map_or(0, Bytes::len) as u64);
-        Ok(result?.map(|body| guarded(body.inspect_frame(count), permit)))
+        Ok(result?.map(|body| guarded(body.inspect_frame(count), (permit, relay))))
     }
 }

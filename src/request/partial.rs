@@ -1,4 +1,4 @@
-//! Asks a node for a response from its running update.
+//! Asks a node for a response that it has no complete copy for.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,10 +6,13 @@ use bytes::Bytes;
 use http::{Request, Response};
 use tracing::debug;
 
-use super::local::serve_part;
+use super::{local::serve_part, replay::all_of, unstored};
 use crate::{
     key::{Key, NodeName},
-    net::wire::Purpose,
+    net::{
+        ExchangeError,
+        wire::{Purpose, Rejection},
+    },
     provider::{self, Body},
     runtime::Shared,
 };
@@ -18,40 +21,37 @@ use crate::{
 /// quick fetch respond normally, and a quick error keep its status.
 pub(super) const EARLY_DELAY: Duration = Duration::from_millis(500);
 
-pub(super) async fn part_of(
+/// # Errors
+/// The node's refusal, or `None` if it was not reached.
+pub(super) async fn ask_part(
     shared: &Arc<Shared>,
     key: &Key,
     node: &NodeName,
     request: &Request<Bytes>,
-) -> Option<Response<Body>> {
+) -> Result<Response<Body>, Option<Rejection>> {
     let request = request.clone().map(provider::full);
     if *node == shared.context.name {
-        return serve_part(shared, key, request).await.ok();
+        return serve_here(shared, key, request).await.map_err(Some);
     }
-    let peer = shared.peers.peer(node).await.ok()?;
-    let response = shared.peers.exchange(&peer, key, Purpose::Part, request).await;
-    response.inspect_err(|error| debug!(%key, %node, %error, "no partial data yet")).ok()
+    let peer = shared.peers.peer(node).await.map_err(|_| None)?;
+    shared.peers.exchange(&peer, key, Purpose::Part, request).await.map_err(|error| {
+        debug!(%key, %node, %error, "no partial data yet");
+        match error {
+            ExchangeError::Refused(rejection) => Some(rejection),
+            _ => None,
+        }
+    })
 }
 
-/// Waits until one of `nodes`, which must not be empty, responds.
-pub(super) async fn from_any(
-    shared: Arc<Shared>,
-    key: Key,
-    nodes: Vec<NodeName>,
-    request: Request<Bytes>,
-) -> (NodeName, Response<Body>) {
-    let shared = &shared;
-    let key = &key;
-    let request = &request;
-    let ask = |node: NodeName| {
-        Box::pin(async move {
-            loop {
-                tokio::time::sleep(EARLY_DELAY).await;
-                if let Some(response) = part_of(shared, key, &node, request).await {
-                    return (node, response);
-                }
-            }
-        })
-    };
-    futures::future::select_all(nodes.into_iter().map(ask)).await.0
+/// Serves such a request at this node: from the origin for a repository, and otherwise from a running update.
+pub(crate) async fn serve_here(
+    shared: &Arc<Shared>,
+    key: &Key,
+    request: Request<Body>,
+) -> Result<Response<Body>, Rejection> {
+    let provider = shared.context.provider.as_ref().ok_or(Rejection::NotHeld)?;
+    let Some(scoped) = provider.scoped(key) else { return serve_part(shared, key, request).await };
+    let (parts, body) = request.into_parts();
+    let body = all_of(body).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
+    Box::pin(unstored::serve(shared, &**provider, scoped, key, Request::from_parts(parts, body))).await
 }

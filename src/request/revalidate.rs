@@ -5,7 +5,7 @@
 //!    |-- Validate{key, max age} ---->| validated recently enough? else        |
 //!    |                               |-- one check for all who wait --------->|
 //!    |                               |   changed: one update for all -------->|
-//!    |<-- Fresh{version} or Stale ---|
+//!    |<-- Fresh{version} or Stale ---|   a git listing does not wait for it: `Listed`
 //! ```
 //!
 //! All nodes order the holders alike, so one of them validates for the whole cluster. If it fails, the next one does.
@@ -19,9 +19,12 @@ use tracing::debug;
 
 use super::{failover, stall_probe::until_lost};
 use crate::{
-    core::{router::Validated, updater::Ensured},
+    core::{
+        router::{Awaits, Validated},
+        updater::Ensured,
+    },
     key::{Key, NodeName},
-    net::CallError,
+    net::{CallError, wire::calls::ValidateListing},
     runtime::{Shared, validations::ValidationTerms},
 };
 
@@ -61,7 +64,14 @@ async fn call(
     node: &NodeName,
 ) -> Result<Validated, CallError> {
     let limit = shared.context.config.request_patience;
-    let reply = async { shared.peers.peer(node).await?.call(terms.to_call(key, true), limit).await };
+    let call = terms.to_call(key, true);
+    let reply = async {
+        let peer = shared.peers.peer(node).await?;
+        match terms.awaits {
+            Awaits::Copy => peer.call(call, limit).await,
+            Awaits::Listing => peer.call(ValidateListing(call), limit).await,
+        }
+    };
     tokio::select! {
         biased;
         reply = reply => reply,

@@ -11,12 +11,14 @@ use crate::{
         events::Why,
         membership::Capability,
         registry::{ClaimState, HolderState},
-        updater::{FETCH_MAX, OriginAccess},
+        updater::OriginAccess,
     },
     key::Key,
     net::wire::Ensured,
-    provider::{AskedAt, DataVersion, NoPeers, Scoped, UpdateContext, UpdateError, UpdateReason},
-    runtime::{Shared, counts::Source, validations::KeyPart},
+    provider::{AskedAt, DataVersion, NoPeers, Progress, Scoped, UpdateContext, UpdateError, UpdateReason},
+    runtime::{
+        Shared, counts::Source, running_updates::stall_timeout, stored_version::claim_if_newer, validations::KeyPart,
+    },
 };
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -66,29 +68,45 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
         None => None,
     };
     let known = ports.registry.versions(key.clone(), Vec::new()).await.map_err(interrupted)?.known;
+    let progress = Progress::default();
     let context = UpdateContext::new(reason, Vec::new(), Arc::new(NoPeers))
+        .with_progress(progress.clone())
         .asked_at(AskedAt::after(shared.context.world.unix_ms(), known))
         .not_before(AskedAt::after(0, known));
     let update = match part {
         KeyPart::Scope(scope) => scoped.update_scope(key, scope, &context),
         KeyPart::Named(name) => scoped.fetch_part(key, name, &context),
+        KeyPart::Wants(parts) => scoped.fetch_wants(key, parts, &context),
     };
-    let (result, _) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(timeout(FETCH_MAX, update)).await;
-    let result = result.map_err(interrupted)?;
+    let limit = shared.context.config.update_timeout;
+    let update = async {
+        tokio::select! {
+            biased;
+            result = update => result,
+            () = stall_timeout(&progress, limit) => Err(UpdateError::Unavailable(format!("no progress within {limit:?}"))),
+        }
+    };
+    let (result, _) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(update).await;
     if context.changed() != Some(false) {
         let source = Source::origin(&shared.context.present.borrow().upstreams, key);
         routing.counts.fetched(source, context.progress_bytes(), result.is_err());
         shared.traffic.usage.meter(key).count_fetched(context.progress_bytes());
     }
-    routing.origins.record(key, result.as_ref().err());
+    // An update that finds everything here has not asked the origin.
+    if result.is_err() || context.changed() != Some(false) || matches!(part, KeyPart::Named(_)) {
+        routing.origins.record(key, result.as_ref().err());
+    }
     let is_held =
         shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && !shared.lookup.policy.standing(key).pending;
     match &result {
         Ok(version) if is_held && context.changed() == Some(true) => {
             let _ = ports.registry.claim(key.clone(), ClaimState::Ready(*version), Why::Refreshed).await;
         }
-        Ok(_) => {}
-        Err(error) => tracing::info!(%key, ?part, %error, "update failed"),
+        // This update, or one that it has joined, may have committed some references.
+        _ => claim_if_newer(&shared.context, &shared.lookup, &ports.registry, key).await,
+    }
+    if let Err(error) = &result {
+        tracing::info!(%key, %error, "update failed");
     }
     result
 }

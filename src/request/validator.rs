@@ -1,4 +1,5 @@
-//! Validates this node's copy of a key against its origin, and updates it if the origin has changed.
+//! Validates this node's copy of a key against its origin, and updates it if the origin has changed. A git listing does not wait for
+//! that update.
 //!
 //! Invariants: a request joins only a check that starts after it arrived. An unchanged key causes no write, no claim and no copy.
 //! The validation timeout may end a client's wait, but says nothing about the origin. The check continues, and updates the key.
@@ -15,18 +16,18 @@ use tokio::time::timeout;
 use super::{
     age,
     origin_check::{CheckPurpose, OriginCheck, until_overdue},
-    scoped_update,
+    scoped_update, served_early,
 };
 use crate::{
     core::{
         registry::HolderState,
-        router::{StaleReason, Validated, Wait, needs_validation},
+        router::{Awaits, StaleReason, Validated, Wait, needs_validation},
         updater::OriginAccess,
     },
     key::Key,
     net::wire::{Ensured, Rejection, calls::AskOrigin},
     provider::{
-        DataVersion, Provider, Scope, UpdateError, UpdateReason, Validation,
+        DataVersion, EarlyListing, Provider, Scope, Unstored, UpdateError, UpdateReason, Validation,
         expiry::{CacheMeta, Lifetime},
     },
     runtime::{
@@ -53,7 +54,7 @@ pub(crate) fn validate_here<'a>(
         let outcome = if shared.context.is_offline {
             Validated::Stale(StaleReason::Unavailable)
         } else {
-            validator.validate(terms.max_age, terms.wait, hedge).await?
+            validator.validate(terms, hedge).await?
         };
         match outcome {
             // A stop cancels checks, which says nothing about the origin. The next holder has to ask it.
@@ -101,7 +102,8 @@ impl Validator {
         Ok(Self { shared: shared.clone(), provider, key, scope })
     }
 
-    async fn validate(&self, max_age: Duration, wait: Wait, hedge: Option<Hedge<'_>>) -> Result<Validated, Rejection> {
+    async fn validate(&self, terms: &ValidationTerms, hedge: Option<Hedge<'_>>) -> Result<Validated, Rejection> {
+        let ValidationTerms { max_age, wait, awaits, .. } = *terms;
         let state = &self.shared.routing.validations;
         let key = &self.key;
         let arrival = state.ticket(self.now());
@@ -129,6 +131,11 @@ impl Validator {
                 return Ok(age.map_or_else(Validated::Stale, |age| fresh(version, age)));
             }
             Ok(Comparison { validation: Validation::Changed(target), age, .. }) => {
+                if let (Awaits::Listing, Ok(age)) = (awaits, age)
+                    && Box::pin(self.prepare_listing()).await
+                {
+                    return Ok(Validated::Listed { version: self.version().await?, age_ms: millis(age) });
+                }
                 match (self.apply_change(arrival, target).await, age) {
                     // A stale upstream tier may still have newer data than this node.
                     (_, Err(reason)) => Validated::Stale(reason),
@@ -145,9 +152,11 @@ impl Validator {
                 let reloaded = timeout(self.shared.context.config.request_patience / 2, self.reload(arrival, max_age));
                 reloaded.await.unwrap_or(Ok(Validated::Stale(StaleReason::Timeout)))?
             }
+            // The update that an earlier check has caused may hang as well.
+            Err(reason) if awaits == Awaits::Listing => Validated::Stale(reason),
             Err(reason) => {
                 // An earlier check has found a change, so the present copy is known to be old.
-                if !self.scope.is_all() {
+                if self.is_scoped() {
                     scoped_update::finished(&self.shared, key, KeyPart::Scope(self.scope.clone())).await;
                 } else if state.updates.is_running(key) {
                     self.join_update().await;
@@ -159,9 +168,34 @@ impl Validator {
         self.require_copy().await.map(|()| outcome)
     }
 
+    /// Returns whether the listing that the check has found can be served now. The copy then follows as a pending fetch.
+    async fn prepare_listing(&self) -> bool {
+        let Self { shared, key, scope, .. } = self;
+        let Some(scoped) = self.provider.scoped(key) else { return false };
+        let EarlyListing::After(parts) = scoped.early_listing(key, scope).await else { return false };
+        if !shared.routing.pending_fetches.table().has_room(key) {
+            return false;
+        }
+        if !parts.is_empty() && scoped_update::run(shared, key, KeyPart::Wants(parts)).await.is_err() {
+            return false;
+        }
+        served_early::record(shared, key, Unstored::listing(scope.clone())).await;
+        true
+    }
+
+    async fn is_behind(&self) -> bool {
+        self.provider.scoped(&self.key).is_some() && self.shared.routing.pending_fetches.of(&self.key).await.is_some()
+    }
+
+    /// Returns whether its updates bypass the updater.
+    fn is_scoped(&self) -> bool {
+        !self.scope.is_all() || scoped_update::provider(&self.shared, &self.key).is_some()
+    }
+
     /// Returns the result of a fetch or validation within `max_age`, if there was one.
     async fn recent(&self, max_age: Duration) -> Result<Option<Validated>, Rejection> {
-        if max_age.is_zero() {
+        // A client may have been listed more than the copy has.
+        if max_age.is_zero() || self.is_behind().await {
             return Ok(None);
         }
         let version = self.version().await?;
@@ -266,7 +300,7 @@ impl Validator {
 
     /// Fetches the change that a check has found. Returns the resulting version, if the update reports it.
     async fn apply_change(&self, arrival: Ticket, target: Option<DataVersion>) -> Result<Option<DataVersion>, Ensured> {
-        if !self.scope.is_all() {
+        if self.is_scoped() {
             match scoped_update::run(&self.shared, &self.key, KeyPart::Scope(self.scope.clone())).await {
                 // Only a full update makes space or repairs the copy.
                 Err(UpdateError::NoRoom(_) | UpdateError::Failed(_)) => {}
@@ -320,7 +354,11 @@ impl Validator {
 }
 
 fn fresh(version: DataVersion, age: Duration) -> Validated {
-    Validated::Fresh { version, age_ms: age.as_millis().try_into().unwrap_or(u64::MAX) }
+    Validated::Fresh { version, age_ms: millis(age) }
+}
+
+fn millis(age: Duration) -> u64 {
+    age.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -342,7 +380,8 @@ mod tests {
         let node = builder.credentials(Credentials::ClusterKey(ClusterKey::generate())).start().await.unwrap();
         let shared = node.shared().clone();
         let key = Key::new("k").unwrap();
-        let terms = ValidationTerms { scope: Scope::all(), max_age: Duration::ZERO, wait: Wait::Brief };
+        let terms =
+            ValidationTerms { scope: Scope::all(), max_age: Duration::ZERO, wait: Wait::Brief, awaits: Awaits::Copy };
         let validate = || validate_here(&shared, &key, &terms, None);
         assert!(matches!(validate().await, Ok(Validated::Stale(_))));
         node.shutdown().await;

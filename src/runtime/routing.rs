@@ -14,6 +14,7 @@ use super::{
     fallbacks::Fallbacks,
     missed_updates::MissedUpdates,
     origins::{Origins, tiers::Tiers},
+    pending_fetches::SavedFetches,
     running_updates::RunningUpdates,
     validations::Validations,
     wanted_parts::WantedParts,
@@ -28,6 +29,8 @@ use crate::{
 /// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
 /// each takes a stream to the node that fetches, and a connection has 1,024.
 const LONG_WAITS_MAX: usize = 256;
+/// Concurrent relayed downloads, each with a spool file and perhaps a connection. Further ones wait.
+const RELAYS_MAX: usize = 128;
 const DERIVED_BYTES_MAX: usize = 32 << 20;
 /// Concurrent HEAD requests to origins, as many as one origin gets of the small lane. Further ones fetch their key.
 const ORIGIN_HEADS_MAX: usize = 128;
@@ -61,6 +64,9 @@ pub(crate) struct Routing {
     pub(crate) fallbacks: Fallbacks,
     pub(crate) tiers: Tiers,
     pub(crate) missed_updates: MissedUpdates,
+    pub(crate) pending_fetches: Arc<SavedFetches>,
+    /// The downloads that are relayed from origins. No key has all of them.
+    pub(crate) relays: FairSemaphore<Key>,
     derived: Mutex<TtlMap<Key, Bytes>>,
 }
 
@@ -89,6 +95,8 @@ impl Routing {
             fallbacks: Fallbacks::default(),
             derived: TtlMap::new(memory::scaled(DERIVED_BYTES_MAX)).into(),
             missed_updates: MissedUpdates::new(context.clone()),
+            pending_fetches: Arc::new(SavedFetches::new(context.clone())),
+            relays: FairSemaphore::new(RELAYS_MAX),
             tiers: Tiers::new(NodeId(context.world.seed())),
         }
     }

@@ -6,12 +6,16 @@ use std::{
     time::Duration,
 };
 
+use tokio::time::Instant;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::AbortOnDropHandle,
 };
 
-use crate::{key::Key, provider::Progress};
+use crate::{core::updater::FETCH_MAX, key::Key, provider::Progress};
+
+/// Progress checks per stall timeout.
+const CHECKS: u32 = 8;
 
 /// The running updates.
 #[derive(Debug, Default)]
@@ -93,6 +97,21 @@ impl RunningUpdates {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
         self.0.lock().expect("no panic under this lock")
+    }
+}
+
+/// Returns when the update has stalled for `limit`, or has run for a day.
+pub(crate) async fn stall_timeout(progress: &Progress, limit: Duration) {
+    let begun = Instant::now();
+    let mut seen = progress.mark();
+    let mut since = begun;
+    while since.elapsed() < limit && begun.elapsed() < limit.max(FETCH_MAX) {
+        tokio::time::sleep(limit / CHECKS).await;
+        let mark = progress.mark();
+        if mark != seen {
+            seen = mark;
+            since = Instant::now();
+        }
     }
 }
 

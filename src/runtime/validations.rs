@@ -12,7 +12,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    core::router::{StaleReason, Subject, Validated, Wait},
+    core::router::{Awaits, StaleReason, Subject, Validated, Wait},
     key::{Key, NodeName},
     net::{
         CallError,
@@ -38,9 +38,11 @@ pub(crate) struct ValidationTerms {
     pub(crate) scope: Scope,
     pub(crate) max_age: Duration,
     pub(crate) wait: Wait,
+    pub(crate) awaits: Awaits,
 }
 
 impl ValidationTerms {
+    /// Returns the call that awaits a copy.
     pub(crate) fn to_call(&self, key: &Key, may_fail_over: bool) -> calls::ValidateWaiting {
         let max_age_ms = self.max_age.as_millis().try_into().unwrap_or(u64::MAX);
         let call = calls::Validate { key: key.clone(), max_age_ms };
@@ -69,7 +71,10 @@ type Confirmation = (DataVersion, Duration, Duration);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum KeyPart {
     Scope(Scope),
+    /// A part, with references that are at least as new.
     Named(String),
+    /// Just these parts.
+    Wants(Vec<String>),
 }
 
 /// Orders events on this node, also within one tick of its clock.

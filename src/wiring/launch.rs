@@ -28,6 +28,7 @@ use crate::{
         audit::audit, blocks, catch_up::deliver_hints, readiness, recency, scrub::scrub, self_check::self_check, usage,
     },
     provider::{Handlers, Provider},
+    request::pending_fetch,
     runtime::{Context, Shared, saved_roster},
     world::World,
 };
@@ -136,6 +137,7 @@ impl Plan {
         let lifecycle = shared.lifecycle.clone();
         shared.context.spawn(async move { lifecycle.certificates.log_expiries().await });
         shared.context.spawn(deliver_hints(shared.clone()));
+        shared.context.spawn(pending_fetch::run(shared.clone()));
         shared.context.spawn(scrub(shared.clone()));
         shared.context.spawn(self_check(shared.clone()));
         shared.context.spawn(blocks::maintain(shared.clone()));

@@ -11,7 +11,11 @@ use http::{Request, Response};
 
 use super::split_files::adapt_to_peer;
 use crate::{
-    core::{catalog::HlcTimestamp, router::Wait, updater::OriginAccess},
+    core::{
+        catalog::HlcTimestamp,
+        router::{Awaits, Wait},
+        updater::OriginAccess,
+    },
     key::{Key, NodeName},
     net::{
         Peer, PeerService,
@@ -38,8 +42,7 @@ use crate::{
         derived, export_batch, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
-        local::serve_part,
-        pass_on, serve_peer, service, validate_here, zone_reads,
+        partial, pass_on, serve_peer, service, validate_here, zone_reads,
     },
     runtime::{Shared, denials::check_denied, ports::updater::Interest, validations::ValidationTerms},
     util::body::guarded,
@@ -101,10 +104,15 @@ impl PeerService for PeerServer {
             Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
                 calls::Renew::respond(renew_here(shared, &key, &at_least, millis(timeout_ms)).await)
             }
-            Call::Validate(call) => validate(shared, whole(call, true), Wait::Brief).await,
-            Call::ValidateInstead(call) => validate(shared, whole(call.0, false), Wait::Brief).await,
-            Call::ValidateScope(call) => validate(shared, call, Wait::Brief).await,
-            Call::ValidateWaiting(calls::ValidateWaiting { call, wait }) => validate(shared, call, wait).await,
+            Call::Validate(call) => validate(shared, whole(call, true), Wait::Brief, Awaits::Copy).await,
+            Call::ValidateInstead(call) => validate(shared, whole(call.0, false), Wait::Brief, Awaits::Copy).await,
+            Call::ValidateScope(call) => validate(shared, call, Wait::Brief, Awaits::Copy).await,
+            Call::ValidateWaiting(calls::ValidateWaiting { call, wait }) => {
+                validate(shared, call, wait, Awaits::Copy).await
+            }
+            Call::ValidateListing(calls::ValidateListing(calls::ValidateWaiting { call, wait })) => {
+                validate(shared, call, wait, Awaits::Listing).await
+            }
             Call::AskOrigin(call) => calls::AskOrigin::respond(ask_origin_here(shared, call).await),
             Call::HasFailed(call) => Reply::HasFailed(shared.routing.origins.has_fetch_failed(&call.key)),
             Call::FailedCheck(call) => Reply::CheckFailure(shared.routing.origins.failed_check(&call.key)),
@@ -205,7 +213,7 @@ impl PeerService for PeerServer {
         let serve = |request| async {
             match (onward, &head.purpose) {
                 (Some((to, purpose)), _) => pass_on(&self.0, to, &head.key, purpose, request).await,
-                (None, Purpose::Part) => serve_part(&self.0, &head.key, request).await,
+                (None, Purpose::Part) => partial::serve_here(&self.0, &head.key, request).await,
                 (None, purpose) => serve_peer(&self.0, &head.key, purpose, request).await,
             }
         };
@@ -218,8 +226,9 @@ async fn validate(
     shared: &Arc<Shared>,
     calls::ValidateScope { call, scope, may_fail_over }: calls::ValidateScope,
     wait: Wait,
+    awaits: Awaits,
 ) -> Reply {
-    let terms = ValidationTerms { scope, max_age: Duration::from_millis(call.max_age_ms), wait };
+    let terms = ValidationTerms { scope, max_age: Duration::from_millis(call.max_age_ms), wait, awaits };
     calls::Validate::respond(if may_fail_over {
         failover::validate(shared, &call.key, &terms).await
     } else {

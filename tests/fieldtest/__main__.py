@@ -12,7 +12,7 @@ from pathlib import Path
 
 from . import __doc__ as description
 from . import bulk, burst, busy, control, drills, guides, memory, offline, overhead, references, situations, soak
-from . import fallbacks, history, pods, speed, upgrade
+from . import answers, fallbacks, history, pods, speed, upgrade
 from .lab import REPOSITORY, Failure, Lab, Options
 from .report import Report, Row
 from .workflow import RECIPES
@@ -25,6 +25,9 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "absent": (speed.absent_names, "300 names that do not exist"),
     "npm": (speed.npm_install, "an install of 300 npm packages"),
     "clone": (speed.git_clone, "a clone of 32 MiB"),
+    "answers": (answers.answers, "git behind large pushes and histories, and a slow origin; needs isomorphic-git"),
+    "fetch": (answers.speed, "a cold shallow clone, and a fetch after a push"),
+    "programs": (answers.programs, "the programs that a node starts for a fetch after a push"),
     "beside-downloads": (bulk.beside_downloads, "20 small files while another mirror downloads 24 large ones"),
     "beside-clones": (bulk.beside_clones, "a clone after a push while 12 other repositories are first mirrored"),
     "beside-blocks": (bulk.beside_blocks, "a file of 2 bytes while a model downloads in blocks"),

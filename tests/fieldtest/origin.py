@@ -134,10 +134,12 @@ class Origin:
 class Forge(Origin):
     """Serves repositories with `git http-backend`."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, more_rules: str = "") -> None:
         port = lab.port()
+        self._hook = lab.folder / "prepare"
         backend = lab.folder / "backend"
-        backend.write_text(f"#!/bin/bash\ngit http-backend\ntimes >>{lab.folder}/origin-git/times\n")
+        hook = f"[ ! -e {self._hook} ] || hook=(-c uploadpack.packObjectsHook={self._hook})"
+        backend.write_text(f"#!/bin/bash\n{hook}\ngit ${{hook[@]}} http-backend\ntimes >>{lab.folder}/origin-git/times\n")
         backend.chmod(0o755)
         parameters = {
             "SCRIPT_FILENAME": str(backend),
@@ -146,8 +148,18 @@ class Forge(Origin):
             "PATH_INFO": "$uri",
         } | {name.upper(): f"${name}" for name in ["query_string", "request_method", "content_type", "content_length"]}
         rules = "".join(f"fastcgi_param {name} {value};" for name, value in parameters.items())
-        super().__init__(lab, "git", "git", f"{rules} fastcgi_pass 127.0.0.1:{port};")
+        super().__init__(lab, "git", "git", f"{rules} fastcgi_pass 127.0.0.1:{port}; {more_rules}")
         until_listening(lab.spawn(["fcgiwrap", "-c", "32", "-s", f"tcp:127.0.0.1:{port}"], self.folder), port)
+
+    @contextlib.contextmanager
+    def preparing(self, seconds: int) -> Iterator[None]:
+        """Delays each pack with a whole history."""
+        self._hook.write_text(f'#!/bin/bash\n[[ $* == *--shallow-file* ]] || sleep {seconds}\nexec "$@"\n')
+        self._hook.chmod(0o755)
+        try:
+            yield
+        finally:
+            self._hook.unlink()
 
     def cpu_seconds(self) -> float:
         """Returns the CPU time of git for the requests that have ended so far."""

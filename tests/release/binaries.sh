@@ -94,11 +94,11 @@ install_clients() {
   local tools=$PWD/target/clients
   # Debian lacks these, or has versions that are too old.
   command -v micromamba >/dev/null || { echo "install micromamba: it is a client, and provides others" >&2 && return 1; }
-  [[ -e $tools/complete && -x $tools/conda/bin/cosign ]] || {
+  [[ -e $tools/complete && -x $tools/node_modules/.bin/isogit ]] || {
     rm -rf "$tools"
     python3 -m venv "$tools"
     "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pygit2 pypiserver poetry wheel
-    npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun
+    npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun isomorphic-git
     micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cargo-deny cosign go-nocgo gradle jujutsu pixi
     touch "$tools/complete"
   }

@@ -1,4 +1,4 @@
-//! 15: once healed, backlogs drain to zero, and traffic and tasks return to their idle level.
+//! 15: once healed, backlogs and pending fetches drain to zero, and traffic and tasks return to their idle level.
 
 use crate::model::{CoreSeen, Violation};
 
@@ -44,6 +44,11 @@ pub(crate) fn check_work(core: &CoreSeen, is_full: bool) -> Result<(), Violation
                 15,
                 format!("{name} reports that an update of {} is still running", update.key),
             ));
+        }
+        if status.pending_fetches > 0 {
+            let detail =
+                format!("{name} still has {} pending fetches, although the origin works", status.pending_fetches);
+            return Err(Violation::liveness(15, detail));
         }
         if status.fetching > 0 || lacks_more_than_members || !status.converged {
             return Err(Violation::liveness(15, format!("{name} is not idle: {status:?}")));

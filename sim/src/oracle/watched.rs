@@ -13,8 +13,8 @@ use bytes::Bytes;
 use datad_gossip::{
     key::{Key, KeyError},
     provider::{
-        Body, CachedResponse, Capacity, DataVersion, Freshness, Lane, PendingResponse, Provider, ProviderError,
-        RequestPlan, Scope, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        Body, CachedResponse, Capacity, DataVersion, EarlyListing, Freshness, Lane, Miss, PendingResponse, Provider,
+        ProviderError, RequestPlan, Scope, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
     },
 };
 use futures::stream::BoxStream;
@@ -74,6 +74,11 @@ impl Watched {
 
     fn inner_scoped(&self, key: &Key) -> &dyn Scoped {
         self.inner.scoped(key).expect("the provider has offered scopes for this key")
+    }
+
+    fn latest_scoped(&self) -> &dyn Scoped {
+        let key = self.scoped_key.lock().expect("nothing panics while it holds this lock").clone();
+        self.inner_scoped(&key.expect("the node has called `scoped`"))
     }
 
     async fn validated(
@@ -267,6 +272,10 @@ impl Provider for Watched {
     }
 
     async fn serve_part(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
+        // A repository's request is relayed to the origin.
+        if self.inner.scoped(key).is_some() && self.oracle.truth().without_origin.contains(&self.machine) {
+            return Ok(None);
+        }
         self.inner.serve_part(key, request).await
     }
 
@@ -300,8 +309,36 @@ impl Provider for Watched {
 #[async_trait]
 impl Scoped for Watched {
     fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope {
-        let key = self.scoped_key.lock().expect("nothing panics while it holds this lock").clone();
-        self.inner_scoped(&key.expect("the node has called `scoped`")).scope_of(request, body)
+        self.latest_scoped().scope_of(request, body)
+    }
+
+    fn is_listing(&self, request: &Parts, body: &[u8]) -> bool {
+        self.latest_scoped().is_listing(request, body)
+    }
+
+    async fn early_listing(&self, key: &Key, scope: &Scope) -> EarlyListing {
+        self.inner_scoped(key).early_listing(key, scope).await
+    }
+
+    fn relays_first(&self, key: &Key, request: &Parts, body: &[u8]) -> bool {
+        self.inner_scoped(key).relays_first(key, request, body)
+    }
+
+    async fn miss(&self, key: &Key, request: &Parts, body: &[u8]) -> Option<Miss> {
+        self.inner_scoped(key).miss(key, request, body).await
+    }
+
+    async fn fetch_wants(
+        &self,
+        key: &Key,
+        wants: &[String],
+        context: &UpdateContext,
+    ) -> Result<DataVersion, UpdateError> {
+        self.updated_in_part(key, self.inner_scoped(key).fetch_wants(key, wants, context)).await
+    }
+
+    async fn lacking(&self, key: &Key, parts: &[String]) -> Vec<String> {
+        self.inner_scoped(key).lacking(key, parts).await
     }
 
     async fn validate_scope(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {

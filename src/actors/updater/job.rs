@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, Span, debug, info, warn};
 
@@ -33,7 +32,7 @@ use crate::{
         membership::Capability,
         registry::{ClaimState, HolderState, Versions},
         updater::{
-            FETCH_MAX, OriginAccess, Work,
+            OriginAccess, Work,
             fetch_plan::{self, Did, Ended, FetchRequest, Others, Seen, Step, Stop},
         },
     },
@@ -43,14 +42,15 @@ use crate::{
         peer_client::{NotHeld, PeerClient, ranked_sources},
     },
     provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
-    runtime::{batched_exports::BatchedExport, counts::Source, denials::check_denied, nested::Enclosing},
+    runtime::{
+        batched_exports::BatchedExport, counts::Source, denials::check_denied, nested::Enclosing,
+        running_updates::stall_timeout,
+    },
     util::trace,
 };
 
 /// How long a cancelled job may take to end; then it is dropped.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Progress checks per stall timeout.
-const CHECKS: u32 = 8;
 
 /// How a job ended.
 #[derive(Debug)]
@@ -240,7 +240,7 @@ async fn use_own_copy(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, 
     let key = &task.key;
     let published = match parts.lookup.own_claim(key) {
         Some(HolderState::Ready) => {
-            claim_stored_version(parts, &**provider, key).await;
+            claim_stored_version(parts, key).await;
             Outcome::Held(None)
         }
         Some(HolderState::Stale) => renew(parts, provider, task).await,
@@ -363,7 +363,7 @@ async fn renew(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task) -> Outc
     let peers = ready_peers(parts, &task.key);
     // Without peers, the origin would be asked.
     if peers.is_empty() {
-        claim_stored_version(parts, &**provider, &task.key).await;
+        claim_stored_version(parts, &task.key).await;
         return Outcome::Held(None);
     }
     match refresh(parts, provider, task, peers).await {
@@ -404,7 +404,7 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
             Outcome::GivenUp
         }
         Err(error) => {
-            claim_stored_version(parts, &**provider, key).await;
+            claim_stored_version(parts, key).await;
             Outcome::Failed(error)
         }
     }
@@ -495,7 +495,7 @@ async fn update_once(
     let context = context.with_progress(progress.clone()).asked_at(asked_at);
     let context = context.with_damage(parts.disk.integrity.is_damaged(key));
     let context = context.with_wanted_parts(parts.routing.wanted_parts.of(key));
-    let parent_holders = provider.parent_of(key).map(|parent| ready_peers(parts, &parent));
+    let parent_holders = provider.parent_of(key).map(|parent| parent_holders(parts, &**provider, &parent));
     let mut context = context.with_parent_holders(parent_holders.unwrap_or_default());
     context.derived = parts.routing.derived().get(key, parts.context.uptime()).cloned();
     context.is_suspect = !parts.lookup.own_claim(key).is_some_and(HolderState::has_it);
@@ -587,19 +587,13 @@ async fn asked_now(parts: &Parts, provider: &Arc<dyn Provider>, key: &Key, known
     AskedAt::after(parts.context.world.unix_ms(), known).max(AskedAt::after(0, here))
 }
 
-/// Returns when the update has stalled for `limit`, or has run for a day.
-async fn stall_timeout(progress: &Progress, limit: Duration) {
-    let begun = Instant::now();
-    let mut seen = progress.mark();
-    let mut since = begun;
-    while since.elapsed() < limit && begun.elapsed() < limit.max(FETCH_MAX) {
-        tokio::time::sleep(limit / CHECKS).await;
-        let mark = progress.mark();
-        if mark != seen {
-            seen = mark;
-            since = Instant::now();
-        }
+/// Returns the peers that answer for `parent`. A repository's leader does so before any node holds it.
+fn parent_holders(parts: &Parts, provider: &dyn Provider, parent: &Key) -> Vec<NodeName> {
+    let mut peers = ready_peers(parts, parent);
+    if peers.is_empty() && provider.scoped(parent).is_some() {
+        peers.extend(parts.lookup.leader(parent).filter(|leader| *leader != parts.context.name));
     }
+    peers
 }
 
 fn ready_peers(parts: &Parts, key: &Key) -> Vec<NodeName> {

@@ -1,5 +1,5 @@
 //! Findings about what keeps nodes from joining or serving: readiness, DNS, UDP, keys, names and certificates.
-//! Recent fallbacks of mirrors are reported in the same way.
+//! Recent fallbacks of mirrors and pending fetches are reported in the same way.
 
 use std::net::SocketAddr;
 
@@ -37,6 +37,8 @@ pub(crate) enum Topic {
     CertificateRefused,
     ForeignKey,
     Fallback,
+    PendingFetch,
+    FailingFetch,
     /// One of a later release.
     #[serde(other)]
     Other,
@@ -70,6 +72,14 @@ impl Topic {
                 Severity::Note,
                 "fallback",
                 "clients may have got older versions than the origin has; the log has each key",
+            ),
+            Self::PendingFetch => {
+                (Severity::Pending, "pending_fetch", "wait for it; until then, those requests fail in an outage")
+            }
+            Self::FailingFetch => (
+                Severity::Warning,
+                "pending_fetch",
+                "restore access to the origin, or forget the key; until then, those requests fail in an outage",
             ),
             Self::Other => (Severity::Warning, "other", "ask that node, which runs a later release"),
         }

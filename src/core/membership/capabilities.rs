@@ -30,6 +30,8 @@ impl Capability<'static> {
     pub(crate) const BATCHES: Self = Self("batches");
     /// Places no actor on a member with [`Capability::NO_ACTORS`], and takes calls to actors on a shared stream.
     pub(crate) const HOSTING: Self = Self("hosting");
+    /// Serves a git listing before its mirror has the objects, and fetches those for the request that wants them.
+    pub(crate) const EARLY_LISTINGS: Self = Self("early");
     /// Its application has taken it out of hosting. This changes while the node runs.
     pub(crate) const NO_ACTORS: Self = Self("no-actors");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
@@ -65,6 +67,7 @@ impl Capability<'static> {
         Self::BATCHES,
         Self::HOSTING,
         Self::DENY_NAMES,
+        Self::EARLY_LISTINGS,
     ];
     /// Those of release 0.4.0.
     pub(super) const V0_4: &[Self] = &[

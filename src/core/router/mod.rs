@@ -28,7 +28,7 @@ pub(crate) use self::{
     copy_rate::CopyRateLimiter,
     freshness::{CopyAge, JUST_FETCHED, needs_validation},
     peer_stats::{PeerHealth, PeerStats},
-    validation::{StaleReason, Validated, Wait},
+    validation::{Awaits, StaleReason, Validated, Wait},
     verdict::{Requirement, Selection, Verdict},
     versions::SeenVersions,
 };

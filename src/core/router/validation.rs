@@ -19,6 +19,17 @@ pub(crate) enum Validated {
     UpdateFailed(Ensured),
     /// The holder failed, and `node` has validated this version in its place.
     FreshAt { node: NodeName, version: DataVersion },
+    /// The origin has changed, and only this holder can serve its listing. The copy has `version`, and follows in the background.
+    Listed { version: DataVersion, age_ms: u64 },
+}
+
+/// What a request needs if the origin has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Awaits {
+    /// An updated copy.
+    Copy,
+    /// Only the origin's listing.
+    Listing,
 }
 
 /// How long a request waits for a silent origin.

@@ -22,6 +22,8 @@ pub(crate) enum Requirement {
     SameBytes(Option<HeaderValue>),
     /// It must have the data that `node` has validated.
     Validated { node: NodeName, version: DataVersion },
+    /// It must be the origin's listing, which only this node has.
+    Listed(NodeName),
 }
 
 /// What a response is worth.
@@ -68,7 +70,7 @@ impl<R> Selection<R> {
         headers: &HeaderMap,
         served_newer: impl FnOnce(DataVersion) -> bool,
     ) -> Verdict {
-        if headers.contains_key(SECOND_OPINION) {
+        if headers.contains_key(SECOND_OPINION) && !matches!(self.requirement, Requirement::Listed(_)) {
             return Verdict::Missing(AtLeast::lacking(headers));
         }
         let got = version_in(headers).unwrap_or_default();
@@ -78,6 +80,7 @@ impl<R> Selection<R> {
                 let has_newer = self.fallback.as_ref().is_some_and(|fallback| got.is_older_than(fallback.version));
                 (!has_newer && !served_newer(got), Verdict::Stale)
             }
+            Requirement::Listed(node) => (from == node && !headers.contains_key(SECOND_OPINION), Verdict::Unvalidated),
             Requirement::SameBytes(etag) => (headers.get(header::ETAG) == etag.as_ref(), Verdict::Mismatch),
             // A later version at another holder proves nothing: the origin may have gone back, or a clock may be wrong.
             Requirement::Validated { node, version } => {

@@ -11,6 +11,7 @@
 //! | `origin_backoff` | when earlier errors rule out such a request |
 //! | `origin_health` | whether an origin fails for this node or for all |
 //! | `fetch_plan` | whether a key comes from a peer or from the origin |
+//! | `pending_fetches` | when a copy catches up with what clients were served |
 //! | `failing_keys` | which errors need an operator's attention |
 //!
 //! - **The node that failed drives the failover**, because only it knows the cause. The result tells it whether it or
@@ -32,6 +33,7 @@ mod lanes;
 mod origin_backoff;
 mod origin_health;
 mod origin_limits;
+mod pending_fetches;
 mod shares;
 
 pub use self::lanes::LaneStatus;
@@ -43,8 +45,9 @@ pub(crate) use self::{
     fair_scheduler::{Priority, Requeue},
     flights::{Admission, Backlog, FETCH_MAX, Flights, OriginAccess, Work},
     lanes::{Bottleneck, Lanes, lane_for},
-    origin_backoff::{OriginBackoff, Query, clamp_retry_after},
+    origin_backoff::{OriginBackoff, Query, Source, clamp_retry_after},
     origin_health::{Elsewhere, NodeFault, OriginHealth},
     origin_limits::OriginLimits,
+    pending_fetches::{Attempted, Due, PendingFetch, PendingFetches},
     shares::Limit,
 };

@@ -114,6 +114,9 @@ const NODE: &[Metric] = &[
         one(now.node.unreachable)
     }),
     ("keys_too_large", "Keys of the last 15 minutes that exceed this node's capacity", |now| one(now.node.too_large)),
+    ("pending_fetches", "Repositories whose mirrors lack what this node has served from the origin", |now| {
+        one(now.node.status.pending_fetches)
+    }),
     ("origin_problems", "Origins that this node has a problem with, by kind", |now| {
         let own = now.node.status.origin_problems.iter().filter(|problem| problem.node == now.node.status.node);
         let count = |kind: &str| own.clone().filter(|problem| problem.kind.to_string() == kind).count() as f64;

@@ -15,8 +15,8 @@ use super::{
     refusal::Rejection,
     reports::KeyReport,
     revision::{
-        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_PRESUMED, REVISION_VALIDATE, REVISION_VERDICTS,
-        REVISION_VERSIONS,
+        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_LISTINGS, REVISION_PRESUMED, REVISION_VALIDATE,
+        REVISION_VERDICTS, REVISION_VERSIONS,
     },
 };
 use crate::{
@@ -245,6 +245,10 @@ pub(crate) struct ValidateWaiting {
     pub(crate) call: ValidateScope,
     pub(crate) wait: Wait,
 }
+
+/// As [`ValidateWaiting`], for a request that needs only the origin's listing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ValidateListing(pub(crate) ValidateWaiting);
 
 /// Asks a holder why its origin does not answer a check, if it does not. A running check counts, and nothing is downloaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -509,6 +513,7 @@ pub(crate) enum Call {
     AskOrigin(AskOrigin),
     HasFailed(HasFailed),
     FailedCheck(FailedCheck),
+    ValidateListing(ValidateListing),
 }
 
 impl Call {
@@ -518,6 +523,7 @@ impl Call {
             Self::Renew(Renew { key, timeout_ms, .. }) if revision < REVISION_VERSIONS => {
                 Some(Self::Refresh(Refresh { key, from: Vec::new(), timeout_ms }))
             }
+            Self::ValidateListing(call) if revision < REVISION_LISTINGS => Self::from(call.0).for_revision(revision),
             Self::ValidateWaiting(ValidateWaiting { call, .. }) if revision < REVISION_VERDICTS => {
                 let older = match (call.scope.is_all(), call.may_fail_over) {
                     (true, true) => Self::Validate(call.call),
@@ -551,6 +557,7 @@ impl Call {
             Self::Space(_) => REVISION_CAUSES,
             Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) | Self::EnsureSparse(_) => REVISION_CONCERNS,
             Self::ExportBatch(_) => REVISION_CONCERNS,
+            Self::ValidateListing(_) => REVISION_LISTINGS,
             Self::ValidateWaiting(_) | Self::AskOrigin(_) | Self::HasFailed(_) | Self::FailedCheck(_) => {
                 REVISION_VERDICTS
             }
@@ -690,6 +697,7 @@ requests! {
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
     Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
     Call::ValidateWaiting(ValidateWaiting) => Reply::Validated(Validated),
+    Call::ValidateListing(ValidateListing) => Reply::Validated(Validated),
     Call::AskOrigin(AskOrigin) => Reply::CheckFailure(Option<StaleReason>),
     Call::HasFailed(HasFailed) => Reply::HasFailed(bool),
     Call::FailedCheck(FailedCheck) => Reply::CheckFailure(Option<StaleReason>),

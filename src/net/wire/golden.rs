@@ -333,7 +333,9 @@ fn the_wire_form_of_verdicts_on_origins_is_pinned() {
         scope: scope.clone(),
         may_fail_over: false,
     };
-    pinned(&StreamHeader::Call(ValidateWaiting { call, wait: Wait::Verdict }.into()), "012d016b070101610001");
+    let call = ValidateWaiting { call, wait: Wait::Verdict };
+    pinned(&StreamHeader::Call(call.clone().into()), "012d016b070101610001");
+    pinned(&StreamHeader::Call(super::calls::ValidateListing(call).into()), "0131016b070101610001");
     pinned(&StreamHeader::Call(AskOrigin { key: key.clone(), scope, wait: Wait::Brief }.into()), "012e016b01016100");
     pinned(&StreamHeader::Call(HasFailed { key: key.clone() }.into()), "012f016b");
     pinned(&StreamHeader::Call(FailedCheck { key }.into()), "0130016b");

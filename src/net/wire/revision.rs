@@ -4,7 +4,7 @@
 pub(crate) const ALPN: &[u8] = b"datad/1";
 
 /// The revision of the messages below that this build speaks.
-pub(crate) const REVISION: u16 = 12;
+pub(crate) const REVISION: u16 = 13;
 
 /// The revision of release 0.5.0, which the simulator runs beside this one.
 pub(crate) const REVISION_PREVIOUS_RELEASE: u16 = 10;
@@ -41,6 +41,9 @@ pub(crate) const REVISION_VERDICTS: u16 = 11;
 
 /// The first revision that knows `StreamHeader::MultiplexPaired` and `StreamHeader::LargeReplies`.
 pub(crate) const REVISION_PAIRS: u16 = 12;
+
+/// The first revision that knows `ValidateListing` and `Validated::Listed`.
+pub(crate) const REVISION_LISTINGS: u16 = 13;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP
 /// datagram.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use http::request::Parts;
+use http::{Method, request::Parts};
 
 use super::{
     path::{self, GitRequest},
@@ -27,7 +27,9 @@ pub(super) struct FreshnessPolicy {
 
 impl FreshnessPolicy {
     pub(super) fn of(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
-        if is_listing(request, body) { self.of_references(key) } else { Freshness::Any }
+        // A fetch that is too long to keep cannot be repeated after a miss, so the mirror has to be current for it.
+        let is_long = body.is_empty() && request.method == Method::POST && is_upload_pack(request);
+        if is_listing(request, body) || is_long { self.of_references(key) } else { Freshness::Any }
     }
 
     pub(super) fn of_references(&self, key: &Key) -> Freshness {
@@ -44,6 +46,10 @@ impl FreshnessPolicy {
         let longest = self.max_ages.iter().rfind(|(prefix, _)| key.as_str().starts_with(*prefix));
         longest.map_or(Duration::ZERO, |(_, max_age)| *max_age)
     }
+}
+
+pub(super) fn is_upload_pack(request: &Parts) -> bool {
+    path::classify(&request.method, request.uri.path(), request.uri.query()) == GitRequest::UploadPack
 }
 
 pub(super) fn is_listing(request: &Parts, body: &[u8]) -> bool {
@@ -86,6 +92,7 @@ mod tests {
             ("x", 2, Some("0011command=fetch0001"), None),
             ("x", 2, Some("0000"), None),
             ("x", 2, Some(""), Some(0)),
+            ("x", 0, Some(""), Some(0)),
             ("x", 0, Some("000bwant 1\n0000"), None),
         ] {
             let request = match body {

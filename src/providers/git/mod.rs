@@ -13,7 +13,7 @@
 //! | `origin`, `app` | origin URLs, credentials and HTTP requests |
 //! | `process` | git as a child process |
 //! | `mirror` | cloning, refreshing and maintaining mirrors |
-//! | `serve` | `git http-backend`, the pack cache, bundles and early responses |
+//! | `serve` | `git http-backend`, the pack cache, bundles, relays and early responses |
 //! | `browse` | files, archives, history and search without a clone |
 //! | `lfs` | Git LFS objects, each under its own key |
 //!

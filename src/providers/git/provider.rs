@@ -5,8 +5,9 @@
 //! - **A client's additional git processes run at a lower priority**, so that CPU time is shared as well as permits.
 //! - **Bitmaps come from a multi-pack index**, because `git repack` rewrites all packs. The base pack doubles as the
 //!   bundle, which costs no space. Objects are deleted when there are no readers, because git fails if one disappears.
-//! - **Small fetches are relayed while there is no mirror.** A shallow mirror would serve only some of them, and git
-//!   deepens one at great cost to the origin.
+//! - **Clients are answered first, and the mirror follows.** A listing is the origin's answer, and a fetch waits only for the
+//!   objects that it wants. Without a mirror, small fetches are relayed: a shallow mirror would serve only some of them, and
+//!   git deepens one at great cost to the origin.
 //! - **Each LFS object is a key**, so it is fetched on demand and replicated. Forks share none, which would leak across
 //!   repositories.
 

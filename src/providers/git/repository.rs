@@ -29,7 +29,7 @@ use crate::{
     key::{Key, NodeName},
     provider::{
         AtLeast, Body, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle, ServeError,
-        Unchecked, UpdateContext, UpdateError, UpdateReason, VERSION, Validation, full,
+        Unchecked, UpdateContext, UpdateError, UpdateReason, VERSION, Validation, full, tier::OriginCall,
     },
     providers::{
         key_store::KEY_FILE,
@@ -62,7 +62,14 @@ impl Resource for Repository<'_> {
     }
 
     async fn validate(&self) -> Result<Validation, UpdateError> {
-        self.git.mirrors.validate(self.key, &Scope::all()).await
+        let mirrors = &self.git.mirrors;
+        let validation = mirrors.validate(self.key, &Scope::all()).await?;
+        if matches!(validation, Validation::Changed(_))
+            && let Some(listing) = mirrors.findings.latest(self.key, &Scope::all())
+        {
+            OriginCall::offer(listing);
+        }
+        Ok(validation)
     }
 
     async fn copy_from(&self, peer: &NodeName, context: &UpdateContext) -> Result<bool, UpdateError> {
@@ -100,6 +107,12 @@ impl Resource for Repository<'_> {
 
     async fn serve(&self, caller: Caller, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         let Self { git, key } = *self;
+        // The node that has answered an LFS batch need not have a mirror.
+        if caller == Caller::Peer
+            && path::classify(request.method(), request.uri().path(), request.uri().query()) == GitRequest::Object
+        {
+            return Ok(git.lfs.batches.export(key, request.uri().path()));
+        }
         if !git.mirrors.store.holds(key, KEY_FILE).await? {
             return Err(ServeError::NotHeld);
         }
@@ -110,14 +123,16 @@ impl Resource for Repository<'_> {
         let sent =
             buffer_prefix(body, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?.into_bytes();
         let bytes = sent.as_ref().cloned().unwrap_or_default();
-        if caller == Caller::Client
-            && is_listing(&head, &bytes)
-            && let Some(refusal) = git.refuse_uncovered(key, &head, &bytes).await
-        {
-            return Ok(refusal);
-        }
+        let early = match caller {
+            Caller::Client if is_listing(&head, &bytes) => git.instead_of_listing(key, &head, &bytes).await,
+            Caller::Client => git.refuse_awaited(key, &head, &bytes).await,
+            Caller::Peer => None,
+        };
         let whole = sent.is_ok().then_some(&bytes[..]);
-        let response = self.respond(caller, &head, whole, sent.map_or_else(|long| long, full)).await?;
+        let response = match early {
+            Some(response) => response,
+            None => self.respond(caller, &head, whole, sent.map_or_else(|long| long, full)).await?,
+        };
         if let Some(missing) = response.headers().get(SECOND_OPINION).and_then(|id| ObjectId::parse(id.as_bytes())) {
             git.mirrors.findings.note_wants(key, missing, wants_in(&head, &bytes));
         }
@@ -125,7 +140,7 @@ impl Resource for Repository<'_> {
     }
 
     async fn serve_part(&self, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
-        self.git.respond_early(self.key, request).await
+        self.git.relay(self.key, request).await
     }
 
     /// Returns whether the mirror has the object, and references that are at least as new.
@@ -187,9 +202,6 @@ impl Repository<'_> {
             },
             GitRequest::Bundle => self.serve_bundle(caller, head).await?,
             GitRequest::Batch => return git.lfs.batches.respond(key, request).await,
-            GitRequest::Object if caller == Caller::Peer => {
-                return Ok(git.lfs.batches.export(key, request.uri().path()));
-            }
             GitRequest::Push => return Ok(plain(StatusCode::FORBIDDEN, "this mirror accepts no pushes\n")),
             GitRequest::Locks => {
                 return Ok(lfs::refusal(StatusCode::NOT_IMPLEMENTED, "this mirror keeps no LFS locks"));

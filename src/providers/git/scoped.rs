@@ -1,21 +1,28 @@
 //! Checks and fetches only the references that a request reads.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
 
 use super::{
+    freshness::is_upload_pack,
     mirror::{maintenance::Cause, sync::Dating},
     path::{self, GitRequest},
-    protocol::{coverage, ls_refs, packets::Command},
-    serve::stale,
+    protocol::{
+        coverage, fetch::FetchRequest, ls_refs,
+        object::ObjectId,
+        packets::{Command, wants_in},
+    },
+    serve::{listed, stale},
     setup::Git,
 };
 use crate::{
     key::Key,
-    provider::{Body, DataVersion, SECOND_OPINION, Scope, Scoped, UpdateContext, UpdateError, Validation},
-    providers::parts::plain,
+    provider::{
+        Body, DataVersion, EarlyListing, Miss, SECOND_OPINION, Scope, Scoped, UpdateContext, UpdateError, Validation,
+    },
+    providers::{key_store::KEY_FILE, parts::plain},
 };
 
 #[async_trait]
@@ -44,7 +51,7 @@ impl Scoped for Git {
         context: &UpdateContext,
     ) -> Result<DataVersion, UpdateError> {
         let mirrors = &self.mirrors;
-        let dating = if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal };
+        let dating = self.dating(key);
         let sync = |remote| async move {
             Ok(mirrors.sync(key, &remote, scope, mirrors.findings.latest(key, scope), dating, context).await?)
         };
@@ -60,6 +67,53 @@ impl Scoped for Git {
         let fetch =
             |remote| async move { self.mirrors.update_hidden_refs(key, &remote, &[part.to_owned()], context).await };
         self.finish(key, self.origin.run(key, true, fetch).await?, context).await
+    }
+
+    fn is_listing(&self, request: &Parts, body: &[u8]) -> bool {
+        self.browser.route(request).is_none() && listed::Listing::read(request, body).is_some()
+    }
+
+    async fn early_listing(&self, key: &Key, scope: &Scope) -> EarlyListing {
+        self.mirrors.early_listing(key, scope).await
+    }
+
+    fn relays_first(&self, key: &Key, request: &Parts, body: &[u8]) -> bool {
+        // A full clone reads the first pack of the mirror.
+        if FetchRequest::read(request, body).is_some_and(|fetch| !fetch.is_limited()) {
+            return false;
+        }
+        // A small mirror is ready before the snapshot of a directory or an archive would be.
+        let is_small = self.browser.route(request).is_none_or(|route| route.is_ok_and(|route| route.is_raw()));
+        is_small && self.origin.origins.remote(key).is_ok_and(|remote| remote.scheme.is_http())
+    }
+
+    async fn miss(&self, key: &Key, request: &Parts, body: &[u8]) -> Option<Miss> {
+        if !is_upload_pack(request) || !self.mirrors.store.holds(key, KEY_FILE).await.ok()? {
+            return None;
+        }
+        let wants = BTreeSet::from_iter(wants_in(request, body));
+        if wants.is_empty() {
+            return None;
+        }
+        let lacking = self.mirrors.lacking(key, wants).await;
+        let is_listed = self.mirrors.are_listed(key, &lacking);
+        Some(Miss { parts: lacking.iter().map(ObjectId::to_string).collect(), is_listed })
+    }
+
+    async fn fetch_wants(
+        &self,
+        key: &Key,
+        wants: &[String],
+        context: &UpdateContext,
+    ) -> Result<DataVersion, UpdateError> {
+        let dating = self.dating(key);
+        let fetch = |remote| async move { self.mirrors.fetch_wants(key, &remote, wants, dating, context).await };
+        self.finish(key, self.origin.run(key, true, fetch).await?, context).await
+    }
+
+    async fn lacking(&self, key: &Key, parts: &[String]) -> Vec<String> {
+        let ids = parts.iter().filter_map(|part| ObjectId::parse(part.as_bytes())).collect();
+        self.mirrors.lacking(key, ids).await.iter().map(ObjectId::to_string).collect()
     }
 
     async fn is_partial(&self, key: &Key) -> bool {
@@ -84,6 +138,10 @@ impl Scoped for Git {
 }
 
 impl Git {
+    fn dating(&self, key: &Key) -> Dating {
+        if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal }
+    }
+
     async fn finish(&self, key: &Key, changed: bool, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
         context.report_changed(changed);
         if changed {

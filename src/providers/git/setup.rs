@@ -10,7 +10,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use url::Url;
 
@@ -21,7 +21,7 @@ use super::{
     freshness::FreshnessPolicy,
     lfs::LfsObjects,
     mirror::{
-        activity::Activities, findings::Findings, maintenance::Maintenance, objects::Objects, pending::PendingClones,
+        activity::Activities, findings::Findings, maintenance::Maintenance, objects::Objects, offers::FirstPacks,
         queries::RepoQueries, readers::Readers, snapshots::Snapshots, store::Mirrors,
     },
     origin::{client::OriginClient, templates::Origins},
@@ -29,7 +29,7 @@ use super::{
     protocol::ref_filter::RefFilter,
     push::PushPolicy,
     resource::Caller,
-    serve::{backend::Backend, pack_cache::PackCache},
+    serve::{backend::Backend, pack_cache::PackCache, relay::Relays},
 };
 use crate::{
     fs::{Durable, FileSystem, Os},
@@ -70,8 +70,7 @@ pub struct Git {
     pub(super) freshness: FreshnessPolicy,
     pub(super) lfs: LfsObjects,
     pub(super) push: PushPolicy,
-    /// Empty repositories, one for each object format.
-    pub(super) empty_repositories: [OnceCell<PathBuf>; 2],
+    pub(super) relays: Relays,
 }
 
 /// Describes the templates of remote origins. A directory may be mounted anywhere.
@@ -125,6 +124,7 @@ impl Git {
         let backend = backend_for(Caller::Client, serving_max);
         let exports = backend_for(Caller::Peer, copies_max);
         let unreachable_kept = config.unreachable_kept;
+        let stall = config.stall;
         let allow = if origins.host_in_key() { config.allow.with_hosts() } else { config.allow };
         let origin = Arc::new(OriginClient {
             origins,
@@ -147,18 +147,19 @@ impl Git {
             pack_cache,
             readers,
             unreachable_kept,
+            stall,
             origin: origin.clone(),
             ref_filter: ArcSwap::default(),
             fetch_by_id: true.into(),
-            pending: PendingClones::default(),
             activities: Activities::default(),
+            first_packs: FirstPacks::default(),
             findings: Findings::default(),
             fetch_permits: Semaphore::new(FETCHES_MAX),
             queries: RepoQueries::default(),
             maintenance: Maintenance::new(stop.clone()),
             snapshots: Snapshots::default(),
         };
-        let (freshness, push, empty_repositories) = Default::default();
+        let (freshness, push, relays) = Default::default();
         let browser = Browser::new(&mirrors, backend.queue.clone());
         let origin_settings = origin_settings(&config.template, &config.origins);
         Ok(Self {
@@ -172,7 +173,7 @@ impl Git {
             freshness,
             lfs,
             push,
-            empty_repositories,
+            relays,
         })
     }
 

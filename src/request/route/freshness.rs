@@ -7,11 +7,21 @@ use tokio::time::{timeout, timeout_at};
 
 use super::state::{Router, ValidationState};
 use crate::{
-    core::router::{Requirement, StaleReason, Validated},
+    core::{
+        membership::Capability,
+        router::{Awaits, Requirement, StaleReason, Validated},
+    },
     key::{Key, NodeName},
     net::wire::Ensured,
-    provider::{Body, DataVersion, FRESH, REVOKED, Scope, VALIDATION, header_names::MAX_AGE, tier::report_age},
-    request::{loop_check, policy::ServeStale, revalidate::revalidate, scoped_update, stale_warning},
+    provider::{
+        AT_LEAST, Body, DataVersion, FRESH, LISTED, REVOKED, Scope, VALIDATION, header_names::MAX_AGE, tier::report_age,
+    },
+    request::{
+        loop_check,
+        policy::{ServeStale, is_prefetch},
+        revalidate::revalidate,
+        scoped_update, stale_warning,
+    },
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
     runtime::{
         Shared,
@@ -39,7 +49,7 @@ impl Router {
         let context = &self.shared.context;
         let is_repository = context.provider.as_ref().is_some_and(|provider| provider.scoped(&self.key).is_some());
         let wait = if is_repository { context.long_wait } else { self.policy.wait };
-        let terms = ValidationTerms { scope, max_age, wait };
+        let terms = ValidationTerms { scope, max_age, wait, awaits: self.awaits() };
         let validated = Box::pin(revalidate(&self.shared, &self.key, &terms, candidates));
         let validated = timeout_at(self.deadline, without_slot(validated)).await;
         if let Ok(Some((_, outcome))) = &validated {
@@ -49,7 +59,9 @@ impl Router {
         self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
         self.selection.requirement = self.policy.requirement();
         self.validated_age = match &validated {
-            Ok(Some((_, Validated::Fresh { age_ms, .. }))) => Duration::from_millis(*age_ms),
+            Ok(Some((_, Validated::Fresh { age_ms, .. } | Validated::Listed { age_ms, .. }))) => {
+                Duration::from_millis(*age_ms)
+            }
             _ => max_age,
         };
         self.validation = match validated {
@@ -67,6 +79,15 @@ impl Router {
                 }
                 self.selection.requirement = Requirement::Validated { node, version };
                 // An earlier response must not be passed off as fresh.
+                self.selection.take_fallback();
+                ValidationState::Fresh
+            }
+            Ok(Some((node, Validated::Listed { version, .. }))) => {
+                // The fetch that follows must not go to a holder that lacks the tags which were fetched for this listing.
+                self.shared.routing.seen.note(&self.key, version, false);
+                self.parts.headers.insert(VALIDATION, HeaderValue::from_static(LISTED));
+                *candidates = vec![node.clone()];
+                self.selection.requirement = Requirement::Listed(node);
                 self.selection.take_fallback();
                 ValidationState::Fresh
             }
@@ -96,6 +117,17 @@ impl Router {
             }
         };
         Ok(())
+    }
+
+    /// Only a listing is answered before the copy is updated, unless its client requires data.
+    fn awaits(&self) -> Awaits {
+        let headers = &self.parts.headers;
+        let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
+        let is_early = scoped.is_some_and(|(scoped, body)| scoped.is_listing(&self.parts, body))
+            && !headers.contains_key(AT_LEAST)
+            && !is_prefetch(headers)
+            && self.shared.lookup.view.load().all_support(Capability::EARLY_LISTINGS);
+        if is_early { Awaits::Listing } else { Awaits::Copy }
     }
 
     /// Lets holders that lacked the validated data be tried again after a round without a response. The validator may have died,

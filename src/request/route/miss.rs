@@ -2,12 +2,16 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::{FutureExt, future::BoxFuture};
+use futures::FutureExt;
 use http::Request;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
-use super::state::{Router, Served, Waiting};
+use super::state::{Router, Waiting};
 use crate::{
     core::updater::{Demand, FETCH_MAX},
     key::{Key, NodeName},
@@ -19,17 +23,18 @@ use crate::{
         holders::until_reachable,
         loop_check,
         origin_verdict::until_fetch_fails,
-        partial, pass_through,
+        pass_through,
         policy::{consumer_of, is_prefetch},
-        scoped_update,
     },
     route_error::{Attempt, AttemptError, FailureKind, RouteError},
     runtime::{
         nested::{Dependents, without_slot},
         ports::updater::Interest,
     },
-    util::fair_semaphore::Permit,
 };
+
+/// How long the fetch of a repository waits for the origin's answer to a relayed request.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Asks the leader to fetch the key, and returns the new holders. There are none if they cannot be reached, or if a holder
@@ -39,28 +44,58 @@ impl Router {
         let key = &self.key;
         loop_check::check(shared, key, &self.parts, || shared.lookup.fetchers(key)).await?;
         let (notify, readable) = watch::channel(None);
-        let long_wait = self.apply_miss_policy(readable);
-        let holders =
-            without_slot(Box::pin(self.await_holder(Some(notify).filter(|notify| !notify.is_closed())))).await;
-        if long_wait.is_some() {
-            self.deadline = Instant::now() + self.shared.context.config.request_patience;
+        match self.miss_policy() {
+            Some(policy) if self.relays_first(policy) => {
+                let declined = CancellationToken::new();
+                self.start_waiting(policy, readable, Some(declined.clone().drop_guard()));
+                let _ = timeout(HEAD_START.min(self.shared.context.config.request_patience / 4), declined.cancelled())
+                    .await;
+            }
+            Some(policy) => self.start_waiting(policy, readable, None),
+            None => drop(readable),
         }
+        let notify = Some(notify).filter(|notify| !notify.is_closed());
+        let holders = without_slot(Box::pin(self.await_holder(notify))).await;
+        self.end_long_wait();
         holders
     }
 
-    /// Enables an early response, and extends the deadline to that of a fetch, as far as the provider wants. An extension takes
-    /// the returned permit.
-    fn apply_miss_policy(&mut self, readable: watch::Receiver<Option<NodeName>>) -> Option<Permit<Key>> {
-        let notify = self.notify_on_wait.take()?;
-        let body = self.body.kept()?;
-        let mut policy = self.shared.context.provider.as_ref()?.miss_policy(&self.key, &self.parts, body);
-        let mut permit = None;
+    /// Returns how the request waits, unless it has begun to wait before.
+    fn miss_policy(&self) -> Option<MissPolicy> {
+        self.notify_on_wait.as_ref()?;
+        let policy = self.shared.context.provider.as_ref()?.miss_policy(&self.key, &self.parts, self.body.kept()?);
+        let needs_copy = self.parts.headers.contains_key(AT_LEAST) || is_prefetch(&self.parts.headers);
+        let is_repository = self.shared.context.provider.as_ref()?.scoped(&self.key).is_some();
+        Some(if needs_copy && is_repository { without_part(policy) } else { policy })
+    }
+
+    fn relays_first(&self, policy: MissPolicy) -> bool {
+        let scoped = self.shared.context.provider.as_ref().and_then(|provider| provider.scoped(&self.key));
+        let Some((scoped, body)) = scoped.zip(self.body.kept()) else { return false };
+        policy != without_part(policy) && scoped.relays_first(&self.key, &self.parts, body)
+    }
+
+    /// Lets a fetch wait for its wants as it would for the first copy.
+    pub(super) fn wait_for_wants(&mut self) {
+        if let Some(policy) = self.miss_policy() {
+            self.start_waiting(without_part(policy), watch::channel(None).1, None);
+        }
+    }
+
+    /// Enables an early response, and extends the deadline to that of a fetch, as far as the provider wants.
+    fn start_waiting(
+        &mut self,
+        mut policy: MissPolicy,
+        readable: watch::Receiver<Option<NodeName>>,
+        head_start: Option<DropGuard>,
+    ) {
+        let Some((notify, body)) = self.notify_on_wait.take().zip(self.body.kept()) else { return };
         if matches!(
             policy,
             MissPolicy::Begin | MissPolicy::PartOrBegin | MissPolicy::WaitOn | MissPolicy::Part { on: true }
         ) {
-            permit = self.shared.routing.long_waits.try_acquire(&self.key);
-            if permit.is_some() {
+            self.long_wait = self.shared.routing.long_waits.try_acquire(&self.key);
+            if self.long_wait.is_some() {
                 self.deadline = self.started + FETCH_MAX;
             } else if policy == MissPolicy::PartOrBegin {
                 policy = MissPolicy::Part { on: false };
@@ -69,23 +104,9 @@ impl Router {
             }
         }
         if policy != MissPolicy::Wait {
-            let _ = notify.send(Waiting {
-                policy,
-                readable,
-                request: Request::from_parts(self.parts.clone(), body.clone()),
-            });
+            let request = Request::from_parts(self.parts.clone(), body.clone());
+            let _ = notify.send(Waiting { policy, request, readable, head_start });
         }
-        permit
-    }
-
-    /// Returns the response of a holder that is completing a partial copy, for a request whose validation would wait for that.
-    pub(super) fn early_listing(&self, holders: &[NodeName]) -> Option<BoxFuture<'static, Served>> {
-        let body = self.body.kept().filter(|_| self.policy.max_age.is_some() && !holders.is_empty())?;
-        if !scoped_update::provider(&self.shared, &self.key)?.scope_of(&self.parts, body).is_all() {
-            return None;
-        }
-        let request = Request::from_parts(self.parts.clone(), body.clone());
-        Some(Box::pin(partial::from_any(self.shared.clone(), self.key.clone(), holders.to_vec(), request)))
     }
 
     async fn await_holder(
@@ -165,7 +186,7 @@ impl Router {
             self.charge_client()?;
         }
         let fetched = if self.selection.start_fetch() {
-            let timeout = self.deadline.saturating_duration_since(Instant::now());
+            let left = self.deadline.saturating_duration_since(Instant::now());
             let mut holders = self.shared.lookup.holders_by_preference(&self.key);
             if holders.is_empty() {
                 // A node that has just fetched the key can respond before its claim arrives.
@@ -173,16 +194,17 @@ impl Router {
                 holders.extend(responder.filter(|node| self.shared.lookup.view.load().is_alive(node)));
             }
             loop_check::check(&self.shared, &self.key, &self.parts, || holders.clone()).await?;
-            Box::pin(renew(&self.shared, &self.key, &missing, holders, timeout)).await
+            Box::pin(renew(&self.shared, &self.key, &missing, holders, left)).await
         } else {
             Err(self.exhausted())
         };
+        self.end_long_wait();
         match &fetched {
             Ok(_) => {
                 self.reset_attempts();
             }
-            // The client demanded it, so it gets the error instead of the fallback.
-            Err(_) if self.parts.headers.contains_key(AT_LEAST) => {
+            // The fallback would say that the origin lacks it.
+            Err(_) if self.parts.headers.contains_key(AT_LEAST) || self.lacks_wants() => {
                 self.selection.take_fallback();
             }
             Err(error) => {
@@ -194,11 +216,21 @@ impl Router {
     }
 
     /// Charges the client's quota, once for each request.
-    fn charge_client(&mut self) -> Result<(), RouteError> {
+    pub(super) fn charge_client(&mut self) -> Result<(), RouteError> {
         let Some(Err(after)) = self.parts.extensions.remove().map(|FetchQuota(charge)| charge()) else { return Ok(()) };
         self.selection.take_fallback();
         let error =
             AttemptError::Later { reason: "this client has exceeded its rate limit for uncached data".into(), after };
         Err(self.error(vec![Attempt::new(self.shared.context.name.clone(), error)]))
+    }
+}
+
+/// Returns how a request waits that only a copy can serve.
+fn without_part(policy: MissPolicy) -> MissPolicy {
+    match policy {
+        MissPolicy::PartOrBegin => MissPolicy::Begin,
+        MissPolicy::Part { on: true } => MissPolicy::WaitOn,
+        MissPolicy::Part { on: false } => MissPolicy::Wait,
+        policy => policy,
     }
 }

@@ -8,6 +8,7 @@
 //! | `freshness` | validation before holders are tried |
 //! | `hedge` | trying holders, with failover and hedging |
 //! | `miss` | fetching a key, or a part of it, that no holder has |
+//! | `wants` | a git fetch that no holder can serve yet |
 //!
 //! Invariants: a request is never at one node twice concurrently. It ends by its deadline, whatever its body does. A provider's
 //! response is forwarded whatever its status.
@@ -35,6 +36,7 @@ mod hedge;
 mod miss;
 mod state;
 mod steps;
+mod wants;
 
 pub(super) use self::state::{Router, Waiting};
 #[cfg(test)]

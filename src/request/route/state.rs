@@ -9,14 +9,16 @@ use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
+use tokio_util::sync::DropGuard;
 
 use crate::{
     core::router::{Attempts, Requirement, Selection, StaleReason},
     key::{Key, NodeName},
-    provider::{AT_LEAST, Body, MissPolicy, heartbeat::Heartbeat},
+    provider::{AT_LEAST, AtLeast, Body, MissPolicy, heartbeat::Heartbeat},
     request::{attempt::AttemptResult, policy::RequestPolicy, replay::Replay},
     route_error::{Attempt, RouteError, retry_after},
     runtime::Shared,
+    util::fair_semaphore::Permit,
 };
 
 /// One request, and what has happened to it.
@@ -41,6 +43,8 @@ pub(in crate::request) struct Router {
     pub(super) restarts: u8,
     /// The attempt of the direct path, if it did not succeed immediately.
     pub(super) local_attempt: Option<BoxFuture<'static, Ended>>,
+    /// Lets the request wait for as long as a fetch makes progress.
+    pub(super) long_wait: Option<Permit<Key>>,
     /// The progress of each attempt.
     pub(super) heartbeats: Vec<Heartbeat>,
 }
@@ -63,6 +67,8 @@ pub(in crate::request) struct Waiting {
     pub(in crate::request) request: Request<Bytes>,
     /// Names the fetching node when its update becomes readable.
     pub(in crate::request) readable: watch::Receiver<Option<NodeName>>,
+    /// Holds back the fetch while the request is relayed.
+    pub(in crate::request) head_start: Option<DropGuard>,
 }
 
 /// A response, and the node that sent it.
@@ -108,6 +114,7 @@ impl Router {
             validated_age: Duration::ZERO,
             restarts: 0,
             local_attempt: None,
+            long_wait: None,
             heartbeats: Vec::new(),
             shared,
             key,
@@ -155,11 +162,24 @@ impl Router {
     /// Builds the error of a request whose deadline has passed.
     pub(super) fn timed_out(&mut self) -> RouteError {
         // "Not found" would be wrong: a node that has not responded may have what the client demands.
-        if self.parts.headers.contains_key(AT_LEAST) && self.selection.missing().is_some() {
+        if self.parts.headers.contains_key(AT_LEAST) && self.selection.missing().is_some() || self.lacks_wants() {
             self.selection.take_fallback();
         }
         let attempts = self.reset_attempts().into_failures(true);
         self.error(attempts)
+    }
+
+    /// Returns whether the fallback is git's refusal of an object, which is only true once the origin has refused that too.
+    pub(super) fn lacks_wants(&self) -> bool {
+        matches!(self.selection.missing(), Some(AtLeast::Part(_)))
+            && self.shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(&self.key).is_some())
+    }
+
+    /// Gives the request time for its remaining steps after a long wait.
+    pub(super) fn end_long_wait(&mut self) {
+        if self.long_wait.take().is_some() {
+            self.deadline = Instant::now() + self.shared.context.config.request_patience;
+        }
     }
 
     pub(super) fn error(&self, attempts: Vec<Attempt>) -> RouteError {

@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    FutureExt,
-    future::{BoxFuture, OptionFuture},
-};
+use futures::{FutureExt, future::BoxFuture};
 use http::Response;
 
 use super::state::{Ended, Router, Served};
@@ -104,6 +101,11 @@ impl Router {
             } else {
                 self.attempts.next(holders, self.body.is_there())
             };
+            if !matches!(step, Step::Try(_))
+                && let Some(served) = Box::pin(self.fetch_wants()).await?
+            {
+                return Ok(served);
+            }
             let mut candidates = match step {
                 Step::Try(candidates) => ranked(&self.shared, candidates),
                 // No holder has a better response, so another copy would not help.
@@ -126,12 +128,7 @@ impl Router {
                 Step::End => return Err(self.exhausted()),
             };
             self.apply_affinity(&mut candidates);
-            let early = OptionFuture::from(self.early_listing(&candidates));
-            tokio::select! {
-                biased;
-                validated = self.validate(&mut candidates) => validated?,
-                Some(served) = early => return Ok(served),
-            }
+            self.validate(&mut candidates).await?;
             if let Some(served) = self.try_holders(candidates).await? {
                 return Ok(served);
             }

@@ -1,5 +1,6 @@
 //! Git mirrors compared with their origin: freshness, contents, and the origin's errors.
 
+mod answer_first;
 mod browse;
 mod clients;
 mod contents;
@@ -14,7 +15,7 @@ mod stale;
 use std::path::Path;
 
 use self::forge::Forge;
-use crate::harness::{Answer, Checkout, Cluster, QUICK, Serve, Upstream, get, git};
+use crate::harness::{Answer, Checkout, Cluster, QUICK, Serve, Upstream, eventually, get, git};
 
 const REPO: &str = "org/repo";
 
@@ -33,8 +34,9 @@ impl Mirrored {
         let forge = Forge::start(&upstream).await;
         let cluster = Cluster::start(nodes, &format!("{QUICK}{settings}"), &["--git", &forge.template()]).await;
         clone(&cluster.nodes[0], &[]).await;
-        cluster.until_held(REPO, nodes.min(2)).await;
-        Self { cluster, forge, upstream }
+        let lab = Self { cluster, forge, upstream };
+        lab.until_mirrored().await;
+        lab
     }
 
     /// Runs git in the origin's repository.
@@ -48,6 +50,38 @@ impl Mirrored {
         self.at_origin(&["update-ref", reference, &id]).await;
         id
     }
+
+    /// Points `reference` at a commit with these files, and returns their blobs.
+    async fn push_files(&self, reference: &str, count: usize, bytes: u32) -> Vec<String> {
+        let (file, mut blobs) = (self.upstream.bare(REPO).join("content"), Vec::new());
+        self.at_origin(&["read-tree", "main"]).await;
+        for number in 0..count {
+            std::fs::write(&file, noise(bytes)).unwrap();
+            blobs.push(self.at_origin(&["hash-object", "-w", "content"]).await);
+            self.at_origin(&["update-index", "--add", "--cacheinfo", &format!("100644,{},f{number}", blobs[number])])
+                .await;
+        }
+        let id =
+            self.at_origin(&["commit-tree", "-p", "main", "-m", "files", &self.at_origin(&["write-tree"]).await]).await;
+        self.at_origin(&["update-ref", reference, &id]).await;
+        blobs
+    }
+
+    /// Waits until the mirrors have all that clients were served.
+    async fn until_mirrored(&self) {
+        for node in self.cluster.running() {
+            eventually("no fetch is pending", || async { pending_fetches(node).await == Some(0) }).await;
+        }
+        self.cluster.until_held(REPO, self.cluster.nodes.len().min(2)).await;
+    }
+
+    async fn until_packs(&self, count: usize) {
+        eventually("the origin has been asked", || async { self.upstream.packs(REPO) >= count }).await;
+    }
+}
+
+async fn pending_fetches(node: &Serve) -> Option<u64> {
+    node.status().await?["pending_fetches"].as_u64()
 }
 
 fn url(node: &Serve) -> String {

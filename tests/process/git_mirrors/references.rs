@@ -3,27 +3,10 @@
 use std::fs;
 
 use super::*;
-use crate::harness::eventually;
 
 const PULL: &str = "refs/pull/1/head";
 
 impl Mirrored {
-    /// Points `reference` at a commit with these files, and returns their blobs.
-    async fn push_files(&self, reference: &str, count: usize, bytes: u32) -> Vec<String> {
-        let (file, mut blobs) = (self.upstream.bare(REPO).join("content"), Vec::new());
-        self.at_origin(&["read-tree", "main"]).await;
-        for number in 0..count {
-            fs::write(&file, noise(bytes)).unwrap();
-            blobs.push(self.at_origin(&["hash-object", "-w", "content"]).await);
-            self.at_origin(&["update-index", "--add", "--cacheinfo", &format!("100644,{},f{number}", blobs[number])])
-                .await;
-        }
-        let id =
-            self.at_origin(&["commit-tree", "-p", "main", "-m", "files", &self.at_origin(&["write-tree"]).await]).await;
-        self.at_origin(&["update-ref", reference, &id]).await;
-        blobs
-    }
-
     async fn push_broken(&self, reference: &str) {
         let blob = &self.push_files(reference, 1, 10).await[0];
         fs::remove_file(self.upstream.bare(REPO).join(format!("objects/{}/{}", &blob[..2], &blob[2..]))).unwrap();
@@ -70,14 +53,15 @@ async fn a_broken_reference_is_left_out_if_new_and_fails_only_its_listings_if_it
     let node = &lab.cluster.nodes[0];
     lab.push(PULL).await;
     lab.push_broken("refs/pull/2/head").await;
-    let listed = ls_remote(&url(node), 2).await.unwrap();
-    assert!(listed.contains(PULL) && !listed.contains("pull/2"), "{listed}");
+    assert!(ls_remote(&url(node), 2).await.unwrap().contains("pull/2"), "as at the origin");
     eventually("it is reported", || async {
         get(node.http, "/-/status?check=true").await.unwrap().text().contains("refs/pull/2/head")
     })
     .await;
+    let listed = ls_remote(&url(node), 2).await.unwrap();
+    assert!(listed.contains(PULL) && !listed.contains("pull/2"), "{listed}");
     lab.push_broken(PULL).await;
-    ls_remote(&url(node), 2).await.unwrap_err();
+    eventually("the mirror has found it broken", || async { ls_remote(&url(node), 2).await.is_err() }).await;
     lab.assert_clones_are_current().await;
 }
 

@@ -1,14 +1,14 @@
 //! Requests that need no history are served while there is no mirror.
 
 use super::*;
-use crate::harness::{Cloning, eventually};
+use crate::harness::Cloning;
 
 const PULL: &str = "refs/pull/1/head";
 const HISTORY_BYTES: u32 = 6 << 20;
 
 impl Mirrored {
     /// Starts an empty cluster. The origin has a small tip on a large history, and holds back the end of that.
-    async fn cold(nodes: usize, settings: &str) -> Self {
+    pub(super) async fn cold(nodes: usize, settings: &str) -> Self {
         let upstream = Upstream::start().await;
         upstream.create(REPO, &[("file", &noise(HISTORY_BYTES))]).await;
         upstream.commit(REPO, &[("file", b"tip")]).await;
@@ -18,14 +18,10 @@ impl Mirrored {
         let cluster = Cluster::start(nodes, &format!("{QUICK}{settings}"), &["--git", &forge.template()]).await;
         Self { cluster, forge, upstream }
     }
-
-    async fn until_packs(&self, count: usize) {
-        eventually("the origin has been asked", || async { self.upstream.packs(REPO) >= count }).await;
-    }
 }
 
 /// Fetches one commit into an empty repository, as a CI job does.
-async fn job(node: &Serve, protocol: u8, revision: &str) -> Result<String, String> {
+pub(super) async fn job(node: &Serve, protocol: u8, revision: &str) -> Result<String, String> {
     let folder = tempfile::tempdir().unwrap();
     let version = format!("protocol.version={protocol}");
     git(folder.path(), ["init", "--quiet"]).await?;
@@ -62,7 +58,7 @@ async fn small_requests_share_one_pack_each_and_work_in_a_later_outage() {
     }
     lab.at_origin(&["branch", "-D", "topic"]).await;
     lab.upstream.let_through(usize::MAX);
-    lab.cluster.until_held(REPO, 2).await;
+    lab.until_mirrored().await;
     lab.upstream.set_down(true);
     for (node, protocol) in nodes.iter().zip([0, 2, 2]) {
         for (revision, id) in [("main", &pushed), (PULL, &pull), (&rewritten, &rewritten)] {
@@ -72,12 +68,25 @@ async fn small_requests_share_one_pack_each_and_work_in_a_later_outage() {
 }
 
 #[tokio::test]
-async fn a_full_clone_in_version_0_shows_progress_and_shares_the_history() {
-    let lab = Mirrored::cold(1, "").await;
-    let cloning = Cloning::start(lab.cluster.nodes[0].http, &format!("/{REPO}"), &["-c", "protocol.version=0"], &[]);
-    eventually("it shows progress", || async { cloning.words().contains("Waiting for the mirror") }).await;
+async fn full_clones_read_the_first_pack_while_it_arrives_or_wait_with_progress() {
+    let lab = Mirrored::cold(2, "").await;
+    lab.push("refs/heads/topic").await;
+    let start = |node: usize, protocol: &str, options: &[&str]| {
+        Cloning::start(lab.cluster.nodes[node].http, &format!("/{REPO}"), &["-c", protocol], options)
+    };
+    let clones = [
+        (start(0, "protocol.version=0", &[]), "Receiving objects"),
+        (start(1, "protocol.version=2", &[]), "Receiving objects"),
+        (start(0, "protocol.version=0", &["--single-branch"]), "Waiting for the mirror"),
+    ];
+    for (cloning, progress) in &clones {
+        eventually(progress, || async { cloning.words().contains(progress) }).await;
+    }
     lab.upstream.let_through(usize::MAX);
-    assert_eq!(cloning.end().await.unwrap().read("file"), "tip");
+    for (cloning, _) in clones {
+        assert_eq!(cloning.end().await.unwrap().read("file"), "tip");
+    }
+    lab.until_mirrored().await;
     assert_eq!(lab.upstream.packs(REPO), 1);
 }
 
@@ -102,9 +111,10 @@ async fn a_restricted_mirror_relays_only_its_own_tips() {
 #[tokio::test]
 async fn a_relayed_fetch_waits_for_the_limit_of_its_origin() {
     let lab = Mirrored::cold(1, "origin_limits = ['org/=1']\n").await;
+    ls_remote(&url(&lab.cluster.nodes[0]), 2).await.unwrap();
+    lab.until_packs(1).await;
     let cloning = Cloning::start(lab.cluster.nodes[0].http, &format!("/{REPO}"), &[], &["--filter=blob:none"]);
     eventually("it shows progress", || async { cloning.words().contains("received") }).await;
-    lab.until_packs(1).await;
     assert_eq!(lab.upstream.packs(REPO), 1);
     lab.upstream.let_through(usize::MAX);
     assert_eq!(cloning.end().await.unwrap().read("file"), "tip");

@@ -11,7 +11,6 @@ use datad_gossip::{
 use futures::future::join_all;
 
 use super::*;
-use crate::harness::eventually;
 
 /// Returns what a successful clone prints.
 async fn clone_output(url: &str, protocol: u8) -> String {

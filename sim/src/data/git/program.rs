@@ -33,7 +33,7 @@ use tokio::{
 
 use super::{
     repository::{Commit, References, Repository, branch_of, packed},
-    wire::{self, Connection, Content, NEWEST, packet, packets},
+    wire::{self, Connection, Content, packet, packets},
 };
 use crate::{
     data::upstream::{Upstream, id_of},
@@ -102,6 +102,8 @@ impl StandIn {
             }
             ["fetch", url] => self.fetch_by_id(url, folder, job, input).await.map(|()| Vec::new())?,
             ["ls-remote", url, ..] => self.theirs(url, job).await.map(|references| listed(&references))?,
+            ["index-pack"] => self.index_pack(folder, input).await.map(|()| Vec::new())?,
+            ["rev-list"] => self.require(folder, input).await.map(|()| Vec::new())?,
             ["config", ..] => Vec::new(),
             ["pack-objects", _] => self.pack_objects(folder, command, input).await?,
             _ => return Err(format!("fatal: the simulated git does not support {command:?}\n")),
@@ -170,6 +172,26 @@ impl StandIn {
                 && self.fetch(url, folder, job).await? != id
             {
                 return Err(format!("fatal: remote error: upload-pack: not our ref {id}\n"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the value on stdin. A pack of the simulated wire has no checksum, so a cut one is stored under another id.
+    async fn index_pack(&self, folder: &str, mut input: DuplexStream) -> Result<(), String> {
+        let mut value = Vec::new();
+        input.read_to_end(&mut value).await.map_err(|error| error.to_string())?;
+        self.write_pack(folder, &[(id_of(&value), value.into())], None).await.map(drop)
+    }
+
+    /// Fails unless the repository has the commits on stdin.
+    async fn require(&self, folder: &str, mut input: DuplexStream) -> Result<(), String> {
+        let mut ids = String::new();
+        input.read_to_string(&mut ids).await.map_err(|error| error.to_string())?;
+        for id in ids.lines() {
+            let known = id.to_owned();
+            if self.on(folder, move |repository| repository.value(&known)).await?.is_none() {
+                return Err(format!("fatal: bad object {id}\n"));
             }
         }
         Ok(())
@@ -253,7 +275,6 @@ impl StandIn {
         };
         let is_new = variable("GIT_PROTOCOL") == "version=2";
         let lines: Vec<&[u8]> = packets(&body);
-        let refused = |reason: &str| packet(format!("ERR upload-pack: {reason}\n").as_bytes());
         let response = match (&found, service, lines.first()) {
             (_, "info/refs", _) if is_new => [packet(b"version 2\n"), b"0000".to_vec()].concat(),
             (_, "info/refs", _) if is_corrupt => return Err(CORRUPT.to_owned()),
@@ -262,11 +283,8 @@ impl StandIn {
                 [packet(b"# service=git-upload-pack\n"), b"0000".to_vec(), advertised(&found)].concat()
             }
             (_, _, Some(&b"command=ls-refs\n")) => advertised(&found),
-            (Some((id, value)), _, Some(&b"command=fetch\n")) => {
-                let wants = |wanted: &str| lines.contains(&format!("want {wanted}\n").as_bytes());
-                if wants(id) || wants(NEWEST) { wire::pack(value) } else { refused("not our ref") }
-            }
-            _ => refused("not our ref"),
+            (Some((id, value)), _, Some(&b"command=fetch\n")) => wire::response_to_fetch(&body, id, value),
+            _ => wire::refusal(),
         };
         Ok([&b"Content-Type: application/x-git-upload-pack-result\r\n\r\n"[..], &response].concat())
     }
@@ -391,6 +409,9 @@ impl Tools for StandIn {
         let key = key_in(&request.uri().to_string()).ok_or("no such host")?;
         let head = Response::builder();
         let response = match self.upstream.fetch(&key).await {
+            Ok(value) if packets(request.body()).first() == Some(&&b"command=fetch\n"[..]) => {
+                head.body(full(wire::response_to_fetch(request.body(), &id_of(&value), &value)))
+            }
             Ok(value) if request.method() == "POST" => {
                 let id = id_of(&value);
                 let branch = branch_of(&id);

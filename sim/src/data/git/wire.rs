@@ -80,9 +80,19 @@ pub(super) fn fetch(path: &str, id: &str) -> Request<Bytes> {
     request.body(command("fetch", &[&format!("want {id}"), "done"])).expect("a valid request")
 }
 
-/// Encodes the response to a fetch.
+/// Encodes the response to the fetch `request` by a server whose only commit is `id`.
 #[must_use]
-pub(super) fn pack(value: &[u8]) -> Vec<u8> {
+pub(super) fn response_to_fetch(request: &[u8], id: &str, value: &[u8]) -> Vec<u8> {
+    let wants = |wanted: &str| packets(request).contains(&format!("want {wanted}\n").as_bytes());
+    if wants(id) || wants(NEWEST) { pack(value) } else { refusal() }
+}
+
+#[must_use]
+pub(super) fn refusal() -> Vec<u8> {
+    packet(b"ERR upload-pack: not our ref\n")
+}
+
+fn pack(value: &[u8]) -> Vec<u8> {
     let parts = value.chunks(PACKET_BYTES).flat_map(|part| packet(&[b"\x01", part].concat()));
     packet(b"packfile\n").into_iter().chain(parts).chain(*b"0000").collect()
 }

@@ -86,6 +86,20 @@ impl Batches {
         Ok(messages::response(&format!("{node}{}", head.uri.path().trim_end_matches("batch")), objects, &missing))
     }
 
+    /// Sends a client's batch to the origin, and keeps the links.
+    ///
+    /// # Errors
+    /// The origin has no such repository, or does not respond.
+    pub(in crate::providers::git) async fn confirm(&self, repository: &Key, sent: &[u8]) -> Result<(), UpdateError> {
+        let mut objects = messages::parse_request(sent).unwrap_or_default();
+        objects.sort();
+        let unconfirmed = self.cache().unconfirmed(repository, &objects, Instant::now());
+        if !unconfirmed.is_empty() {
+            self.request(repository, unconfirmed).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the objects that the origin reports as missing, so that git-lfs can name them. After any other error the client
     /// gets a link, because the cluster may hold the object.
     async fn missing(&self, repository: &Key, objects: &[Pointer]) -> BTreeMap<Pointer, ObjectError> {

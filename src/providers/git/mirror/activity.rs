@@ -17,7 +17,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{
     key::Key,
     provider::{Scope, UpdateError},
-    providers::git::protocol::object::ObjectId,
+    providers::git::protocol::{
+        new_tips::{Likeness, NewTips},
+        object::ObjectId,
+        plan::Overtaken,
+    },
 };
 
 /// The mirrors that are in use.
@@ -35,7 +39,8 @@ pub(super) struct Activity {
     replaced: Mutex<CancellationToken>,
     started: AtomicU64,
     turns: Mutex<Vec<Weak<Turn>>>,
-    fetches: Mutex<Vec<(BTreeSet<ObjectId>, CancellationToken)>>,
+    /// Each token is cancelled when its download ends.
+    downloads: Mutex<Vec<(NewTips, CancellationToken)>>,
 }
 
 /// The position of a listing among all others of its mirror.
@@ -45,6 +50,8 @@ pub(super) struct Turn {
     pub(super) number: u64,
     replaced: CancellationToken,
     overtaken: Mutex<BTreeSet<Scope>>,
+    /// The single references that later listings have moved.
+    overtaken_names: Mutex<BTreeSet<Vec<u8>>>,
 }
 
 impl Activities {
@@ -73,34 +80,57 @@ impl Activity {
         let replaced = lock(&self.replaced).clone();
         let mut turns = lock(&self.turns);
         let number = self.started.fetch_add(1, Ordering::Relaxed);
-        let turn = Arc::new(Turn { activity: self.clone(), scope, number, replaced, overtaken: Mutex::default() });
+        let (overtaken, overtaken_names) = Default::default();
+        let turn = Arc::new(Turn { activity: self.clone(), scope, number, replaced, overtaken, overtaken_names });
         turns.retain(|other| other.upgrade().is_some_and(|other| !other.is_obsolete()));
         turns.push(Arc::downgrade(&turn));
         turn
     }
 
-    /// Registers a fetch until the result is dropped, after waiting for earlier ones that fetch nothing but these objects.
-    pub(super) async fn start_fetch(&self, wants: &BTreeSet<ObjectId>) -> DropGuard {
-        let done = CancellationToken::new();
-        let earlier = {
-            let mut fetches = lock(&self.fetches);
-            fetches.retain(|(_, done)| !done.is_cancelled());
-            let earlier =
-                Vec::from_iter(fetches.iter().filter(|(ids, _)| ids.is_subset(wants)).map(|(_, done)| done.clone()));
-            fetches.push((wants.clone(), done.clone()));
-            earlier
-        };
-        let guard = done.drop_guard();
-        for other in earlier {
-            other.cancelled().await;
+    /// Registers a download of `step` until the result is dropped. The caller holds the lock of the references.
+    ///
+    /// # Errors
+    /// The caller should first wait for these downloads. `needed` is all that it waits for anyway.
+    pub(super) fn start_download(
+        &self,
+        step: &NewTips,
+        needed: &NewTips,
+        likeness: Likeness,
+    ) -> Result<DropGuard, Vec<CancellationToken>> {
+        let mut downloads = lock(&self.downloads);
+        downloads.retain(|(_, done)| !done.is_cancelled());
+        let alike = downloads.iter().filter(|(running, _)| running.is_worth_joining(step, needed, likeness));
+        let alike = Vec::from_iter(alike.map(|(_, done)| done.clone()));
+        if !alike.is_empty() {
+            return Err(alike);
         }
-        guard
+        let done = CancellationToken::new();
+        downloads.push((step.clone(), done.clone()));
+        Ok(done.drop_guard())
+    }
+
+    pub(super) fn is_downloading(&self, id: &ObjectId) -> bool {
+        lock(&self.downloads).iter().any(|(running, done)| !done.is_cancelled() && running.contains(id))
     }
 }
 
 impl Turn {
-    pub(super) fn overtaken(&self) -> Scope {
-        lock(&self.overtaken).iter().flat_map(Scope::prefixes).collect()
+    pub(super) fn overtaken(&self) -> Overtaken {
+        let scope = lock(&self.overtaken).iter().flat_map(Scope::prefixes).collect();
+        Overtaken { scope, names: lock(&self.overtaken_names).clone() }
+    }
+
+    /// Records that the references `names` match this listing. The caller holds the lock of the references.
+    pub(super) fn conclude_names(&self, names: Vec<Vec<u8>>) {
+        let turns = lock(&self.activity.turns);
+        for turn in turns.iter().filter_map(Weak::upgrade).filter(|turn| turn.number < self.number) {
+            lock(&turn.overtaken_names).extend(names.iter().cloned());
+        }
+    }
+
+    /// Returns whether the mirror was created, removed or replaced since this began.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.replaced.is_cancelled()
     }
 
     /// Records that the mirror matches this listing. The caller holds the lock of the references.
@@ -124,12 +154,12 @@ impl Turn {
         }
     }
 
-    fn is_obsolete(&self) -> bool {
+    pub(super) fn is_obsolete(&self) -> bool {
         let overtaken = lock(&self.overtaken);
         overtaken.contains(&self.scope) || overtaken.contains(&Scope::all())
     }
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic under this lock")
 }

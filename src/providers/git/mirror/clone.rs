@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     packs::{files_below, packs},
-    pending::Serves,
     store::{Mirrors, path_text},
     transfer::Transfer,
 };
@@ -68,7 +67,6 @@ impl Mirrors {
         context: &UpdateContext,
     ) -> Result<StagingDir, UpdateError> {
         let scope = if context.may_be_partial { coverage::initial() } else { Scope::all() };
-        let registration = self.pending.register(key, remote, Serves::All);
         if remote.scheme.is_http() {
             context.note_readable();
         }
@@ -76,7 +74,7 @@ impl Mirrors {
         let (staging, has_more) =
             tokio::try_join!(biased; Box::pin(self.stage_scope(key, remote, &scope, context)), Box::pin(has_more))?;
         self.try_bundle(key, staging.path()).await;
-        let transfer = Transfer { mirrors: self, folder: staging.path(), remote, context };
+        let transfer = Transfer::new(self, staging.path(), remote, context);
         let ours = self.read(staging.path()).await?;
         match ours.head_id() {
             _ if !has_more => {}
@@ -86,7 +84,6 @@ impl Mirrors {
             }
             None => self.sync_staged(key, &transfer, &Scope::all(), None).await?,
         }
-        Box::pin(self.catch_up(key, &transfer, registration)).await;
         self.sweep(staging.path().to_owned(), false).await?;
         Ok(staging)
     }
@@ -111,6 +108,12 @@ impl Mirrors {
         scope: &Scope,
         context: &UpdateContext,
     ) -> Result<StagingDir, UpdateError> {
+        // A listing from before the update will do only if each request is checked anyway.
+        if context.may_be_partial
+            && let Some(staging) = Box::pin(self.stage_listed(key, remote, context)).await?
+        {
+            return Ok(staging);
+        }
         if !self.ref_filter.load().is_configured() {
             match self.stage_clone(remote, scope, context).await? {
                 (_, outcome) if !outcome.success && is_bad_reference(&outcome.stderr) => {}
@@ -125,13 +128,7 @@ impl Mirrors {
         };
         let staging = self.store.staging()?;
         self.init(staging.path(), format).await?;
-        self.sync_staged(
-            key,
-            &Transfer { mirrors: self, folder: staging.path(), remote, context },
-            scope,
-            Some(listing),
-        )
-        .await?;
+        self.sync_staged(key, &Transfer::new(self, staging.path(), remote, context), scope, Some(listing)).await?;
         Ok(staging)
     }
 
@@ -170,8 +167,7 @@ impl Mirrors {
                 return Ok(false);
             }
             let ours = self.read(folder).await?;
-            let plan =
-                self.fetch_from_peer(key, peer, &Transfer { mirrors: self, folder, remote, context }, &ours).await?;
+            let plan = self.fetch_from_peer(key, peer, &Transfer::new(self, folder, remote, context), &ours).await?;
             self.write_staged(folder, ours, plan).await.map(|()| true)
         };
         match from_bundle.await {

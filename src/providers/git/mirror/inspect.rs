@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// The longest listing that is held in memory, for bundles and early responses: about 100,000 references.
+/// The longest listing that is held in memory, for bundles: about 100,000 references.
 pub(crate) const LISTING_BYTES_MAX: usize = 8 << 20;
 
 impl Mirrors {

@@ -2,22 +2,25 @@
 
 pub(super) mod activity;
 mod by_id;
-mod catch_up;
 mod clone;
 mod copy_from_bundle;
 pub(super) mod findings;
+mod first_pack;
 mod history;
 mod indexing;
 pub(super) mod inspect;
 mod layout;
+mod listed;
 mod maintain;
 pub(super) mod maintenance;
 pub(super) mod objects;
+mod obtain;
+pub(super) mod offers;
 mod packs;
-pub(super) mod pending;
 mod prune;
 pub(super) mod queries;
 pub(super) mod readers;
+mod receive;
 mod ref_files;
 mod refresh;
 mod repack;

@@ -10,7 +10,6 @@ use std::{
 };
 
 use super::{
-    pending::Serves,
     store::{Mirrors, path_text},
     sweep::sweep,
     sync::{Dating, SyncError},
@@ -19,11 +18,7 @@ use crate::{
     key::{Key, NodeName},
     provider::{Scope, ScrubThrottle, ServeError, UpdateContext, UpdateError, tier::OriginCall},
     providers::{
-        git::{
-            origin::template::Remote,
-            process::progress::monitored,
-            protocol::{coverage, object::Format},
-        },
+        git::{origin::template::Remote, process::progress::monitored, protocol::object::Format},
         key_store::KEY_FILE,
     },
 };
@@ -88,18 +83,8 @@ impl Mirrors {
         match peer {
             Some(peer) => self.replicate(key, peer, remote, context).await,
             None => {
-                // The rest of a partial mirror can take minutes, so listings come from the origin until then.
-                let is_partial = self.references(key).await.is_ok_and(|ours| coverage::is_partial(&ours));
-                let _registration = is_partial.then(|| self.pending.register(key, remote, Serves::Listings));
-                self.sync(
-                    key,
-                    remote,
-                    &Scope::all(),
-                    OriginCall::take_offer().map(|listing| *listing),
-                    Dating::Now,
-                    context,
-                )
-                .await
+                let listed = OriginCall::take_offer().map(|listing| *listing);
+                self.sync(key, remote, &Scope::all(), listed, Dating::Now, context).await
             }
         }
     }

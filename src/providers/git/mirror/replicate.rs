@@ -53,7 +53,8 @@ impl Mirrors {
         let activity = self.activities.of(key);
         let _objects = activity.objects.read().await;
         let Locked { ours, version, .. } = self.lock(key).await?;
-        let transfer = Transfer { mirrors: self, folder: &self.store.key_dir(key), remote, context };
+        let folder = self.store.key_dir(key);
+        let transfer = Transfer { peer: Some((peer, key)), ..Transfer::new(self, &folder, remote, context) };
         let plan = self.fetch_from_peer(key, peer, &transfer, &ours).await?;
         let locked = self.lock(key).await?;
         let changed = !plan.is_empty();

@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
 use super::{
-    activity::Activities, findings::Findings, maintenance::Maintenance, objects::Objects, pending::PendingClones,
+    activity::Activities, findings::Findings, maintenance::Maintenance, objects::Objects, offers::FirstPacks,
     queries::RepoQueries, readers::Readers, snapshots::Snapshots,
 };
 use crate::{
@@ -37,11 +37,13 @@ pub(crate) struct Mirrors {
     pub(crate) readers: Readers,
     /// How long unreachable objects and hidden references are kept.
     pub(crate) unreachable_kept: Duration,
+    /// How long a transfer may pause.
+    pub(crate) stall: Duration,
     pub(crate) ref_filter: ArcSwap<RefFilter>,
     /// Whether objects that no advertised reference reaches are fetched on request.
     pub(crate) fetch_by_id: AtomicBool,
-    pub(crate) pending: PendingClones,
     pub(crate) activities: Activities,
+    pub(crate) first_packs: FirstPacks,
     pub(crate) findings: Findings,
     /// Limits the processes that fetch into existing mirrors.
     pub(crate) fetch_permits: Semaphore,

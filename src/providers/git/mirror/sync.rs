@@ -1,8 +1,8 @@
 //! Makes the references of a mirror match a listing.
 //!
 //! ```text
-//!   list --> plan --> fetch the objects by id --> lock, plan again, write packed-refs
-//!     ^------------------- an id is refused
+//!   list --> lock, plan --> download the next step --> lock, plan, commit its references --> ... --> commit the rest
+//!     ^-------------------------- an id is refused
 //! ```
 //!
 //! The mirror gets exactly what was listed, and no lock is held during a download.
@@ -11,7 +11,14 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use tokio::sync::OwnedRwLockWriteGuard;
 
-use super::{activity::Activity, findings::Listing, ref_files, store::Mirrors, transfer::Transfer};
+use super::{
+    activity::Activity,
+    findings::Listing,
+    obtain::{join, listed_edits},
+    ref_files,
+    store::Mirrors,
+    transfer::Transfer,
+};
 use crate::{
     fs::Durable,
     key::Key,
@@ -21,8 +28,9 @@ use crate::{
             origin::{lister::Lister, template::Remote},
             protocol::{
                 bases::bases,
+                new_tips::{Likeness, NewTips},
                 object::Format,
-                plan::{Broken, Plan},
+                plan::{Broken, Overtaken, Plan},
                 references::References,
             },
         },
@@ -38,6 +46,13 @@ pub(super) struct Locked {
     pub(super) ours: References,
     pub(super) version: DataVersion,
     _guard: (OwnedRwLockWriteGuard<()>, Arc<Activity>),
+}
+
+impl Locked {
+    /// Unlocks the references.
+    pub(super) fn into_references(self) -> References {
+        self.ours
+    }
 }
 
 /// Why an existing mirror was not updated.
@@ -82,7 +97,7 @@ impl Mirrors {
     pub(crate) async fn validate(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
         let responded = OriginCall::responded();
         let on_name = &|_: &[u8]| responded.cancel();
-        let listing =
+        let mut listing =
             self.origin.run(key, true, |remote| async move { self.list(key, &remote, scope, on_name).await }).await?;
         responded.cancel();
         // An update repairs an unreadable mirror.
@@ -93,12 +108,9 @@ impl Mirrors {
                 listing.turn.conclude();
                 return Ok(Validation::Unchanged(locked.version));
             }
+            listing = listing.compared(&locked.ours, &plan);
         }
-        if scope.is_all() {
-            OriginCall::offer(listing)
-        } else {
-            self.findings.keep(key, listing)
-        }
+        self.findings.keep(key, listing);
         Ok(Validation::Changed(None))
     }
 
@@ -115,68 +127,109 @@ impl Mirrors {
         dating: Dating,
         context: &UpdateContext,
     ) -> Result<bool, SyncError> {
-        let transfer = Transfer { mirrors: self, folder: &self.store.key_dir(key), remote, context };
+        let folder = self.store.key_dir(key);
+        let transfer = Transfer::new(self, &folder, remote, context);
+        // It is from before the mirror, so it can only confirm that.
+        if let Some(earlier) = listed.take_if(|listing| listing.turn.is_replaced())
+            && earlier.plan(&self.lock(key).await?.ours, &Broken::new()).is_empty()
+        {
+            return Ok(false);
+        }
+        let mut changed = false;
         for _ in 0..ROUNDS_MAX {
             let listing = match listed.take() {
                 Some(listing) => listing,
                 None => self.list(key, remote, scope, &|_| context.note_work()).await?,
             };
             OriginCall::resume(listing.upstream.clone());
-            if let Some(changed) = listing.turn.guard(self.apply(key, &transfer, &listing, dating)).await? {
+            let turn = listing.turn.clone();
+            if turn.guard(self.apply(key, &transfer, listing, dating, &mut changed)).await?.is_some() {
                 return Ok(changed);
             }
         }
         Err(refused().into())
     }
 
-    /// Returns `None` if the origin refuses an id.
+    /// Returns `None` if the origin refuses an id. Sets `changed` with each commit.
     async fn apply(
         &self,
         key: &Key,
         transfer: &Transfer<'_>,
-        listing: &Listing,
+        mut listing: Listing,
         dating: Dating,
-    ) -> Result<Option<bool>, SyncError> {
-        let activity = &listing.turn.activity;
+        changed: &mut bool,
+    ) -> Result<Option<()>, SyncError> {
+        let context = transfer.context;
+        let activity = listing.turn.activity.clone();
         let _objects = activity.objects.read().await;
-        let needs = async || {
-            let Locked { ours, .. } = self.lock(key).await?;
-            check_format(&ours, &listing.references)?;
-            let plan = listing.plan(&ours, &Broken::new());
-            let wants = plan.wants(&ours);
-            Ok::<_, SyncError>((if wants.is_empty() { BTreeSet::new() } else { bases(&ours, &plan.edits) }, wants))
-        };
-        let (mut bases, mut wants) = needs().await?;
-        let mut _fetch = None;
-        if !wants.is_empty() {
-            _fetch = Some(activity.start_fetch(&wants).await);
-            (bases, wants) = needs().await?;
+        let mut locked = self.lock(key).await?;
+        check_format(&locked.ours, &listing.references)?;
+        let mut stored = BTreeSet::new();
+        let mut broken = Broken::new();
+        let mut likeness = Likeness::SameReference;
+        let mut download = None;
+        loop {
+            let plan = listing.plan(&locked.ours, &broken);
+            let needed = NewTips::new(&(&plan.wants(&locked.ours) - &stored), &plan.edits);
+            if needed.is_empty() {
+                *changed |= !plan.is_empty();
+                return self.conclude(key, locked, &listing, plan, dating, context).await.map(Some);
+            }
+            if listing.new_tips.is_empty() {
+                listing = listing.compared(&locked.ours, &plan);
+            }
+            // A fetch of one of these tips can then commit its references.
+            self.findings.keep(key, listing.clone());
+            let edits = listed_edits(&locked.ours, std::slice::from_ref(&listing), &stored);
+            let (committed, has_moved) = self.commit_edits(key, locked, edits, Dating::Minimal, context).await?;
+            *changed |= has_moved;
+            drop(download.take());
+            let step = needed.next_step(listing.references.head_id());
+            let started = activity.start_download(&step, &needed, likeness);
+            let ours = committed.into_references();
+            match started {
+                Ok(guard) => {
+                    download = Some(guard);
+                    let Some(fetched) = self.download(key, transfer, &ours, &step, &stored).await? else {
+                        return Ok(None);
+                    };
+                    stored.extend(fetched.ids);
+                    broken.extend(fetched.broken);
+                }
+                Err(running) => {
+                    join(running, context).await;
+                    likeness = Likeness::SameId;
+                }
+            }
+            locked = self.lock(key).await?;
         }
-        let Some(broken) = transfer.fetch_all(wants.clone(), bases, &self.findings.broken(key)).await? else {
-            return Ok(None);
-        };
-        let locked = self.lock(key).await?;
-        let plan = listing.plan(&locked.ours, &broken);
-        if !plan.wants(&locked.ours).is_subset(&wants) {
-            // A concurrent update has changed what is needed.
-            return Ok(None);
-        }
+    }
+
+    /// Commits the rest of a listing, whose objects are all here.
+    async fn conclude(
+        &self,
+        key: &Key,
+        locked: Locked,
+        listing: &Listing,
+        plan: Plan,
+        dating: Dating,
+        context: &UpdateContext,
+    ) -> Result<(), SyncError> {
         self.findings.set_skipped(key, &listing.turn, &plan);
         let moved = plan.skipped.iter().find(|(name, _)| locked.ours.get(name).is_some());
         let failure = moved.map(|(name, it)| {
             format!("{} has moved, but cannot be fetched: {}", String::from_utf8_lossy(name), it.reason)
         });
-        let changed = !plan.is_empty();
         let dating = if failure.is_some() { Dating::Minimal } else { dating };
-        let version = dating.after(locked.version, transfer.context);
-        let _locked = if changed || listing.turn.scope.is_all() {
+        let version = dating.after(locked.version, context);
+        let _locked = if !plan.is_empty() || listing.turn.scope.is_all() {
             self.commit(key, locked, plan, version).await?
         } else {
             locked
         };
         failure.map_or(Ok(()), |reason| Err(UpdateError::Unavailable(reason)))?;
         listing.turn.conclude();
-        Ok(Some(changed))
+        Ok(())
     }
 
     /// Fetches `scope` from the origin into a mirror that is not published yet.
@@ -193,7 +246,7 @@ impl Mirrors {
                 Some(listing) => listing,
                 None => self.list(key, transfer.remote, scope, &|_| transfer.context.note_work()).await?,
             };
-            let plan = |broken: &Broken| Plan::update(&ours, &references, scope, &Scope::none(), broken);
+            let plan = |broken: &Broken| Plan::update(&ours, &references, scope, &Overtaken::none(), broken);
             let first = plan(&Broken::new());
             if let Some(broken) =
                 transfer.fetch_all(first.wants(&ours), bases(&ours, &first.edits), &self.findings.broken(key)).await?
@@ -226,7 +279,7 @@ impl Mirrors {
         let format = self.queries.references(key).and_then(|(_, ours)| ours.format()).unwrap_or(Format::Sha1);
         let lister =
             Lister { origin: &self.origin, remote, filter: &self.ref_filter.load_full(), scope, format, on_name };
-        Ok(Listing { turn, references: Box::pin(lister.list()).await?, upstream: OriginCall::upstream_age() })
+        Ok(Listing::new(turn, Box::pin(lister.list()).await?))
     }
 
     /// Locks the references of `key`.
@@ -273,12 +326,6 @@ impl Mirrors {
         let (digest, locked) = self.store.durable.run(commit).await?;
         self.queries.keep_references(key, digest, &locked.ours);
         Ok(locked)
-    }
-}
-
-impl Listing {
-    fn plan(&self, ours: &References, broken: &Broken) -> Plan {
-        Plan::update(ours, &self.references, &self.turn.scope, &self.turn.overtaken(), broken)
     }
 }
 

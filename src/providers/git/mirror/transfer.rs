@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use super::{scratch::Scratch, store::Mirrors};
+use super::{receive::Completeness, scratch::Scratch, store::Mirrors};
 use crate::{
+    key::{Key, NodeName},
     provider::{UpdateContext, UpdateError},
     providers::git::{
         origin::template::Remote,
@@ -26,9 +27,21 @@ pub(super) struct Transfer<'a> {
     pub(super) folder: &'a Path,
     pub(super) remote: &'a Remote,
     pub(super) context: &'a UpdateContext,
+    /// The node and the key that `remote` leads to, if it is not the origin.
+    pub(super) peer: Option<(&'a NodeName, &'a Key)>,
 }
 
-impl Transfer<'_> {
+impl<'a> Transfer<'a> {
+    pub(super) fn new(mirrors: &'a Mirrors, folder: &'a Path, remote: &'a Remote, context: &'a UpdateContext) -> Self {
+        Self { mirrors, folder, remote, context, peer: None }
+    }
+
+    /// Returns whether the repository already has all that `ids` reach.
+    pub(super) async fn holds_all(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<bool, UpdateError> {
+        let _permit = self.mirrors.fetch_permits.acquire().await;
+        self.is_complete(&self.scratch(ids, bases).await?, ids, Completeness::Thin).await
+    }
+
     /// Fetches `wants`, and bisects to find those that the remote cannot send. `suspects` were broken before.
     ///
     /// Returns `None` if the remote refuses an id, which usually means that its reference has moved again.
@@ -60,12 +73,19 @@ impl Transfer<'_> {
         Ok(Some(broken))
     }
 
-    /// Runs one `git fetch`. After a success, the repository has `ids` and all that they reach.
+    /// Fetches one pack. After a success, the repository has `ids` and all that they reach.
     pub(super) async fn fetch(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<Outcome, UpdateError> {
-        let Self { mirrors, folder, remote, context } = *self;
+        let Self { mirrors, remote, context, .. } = *self;
         let _permit = mirrors.fetch_permits.acquire().await;
-        let format = bases.first().unwrap_or(&ids[0]).format();
-        let scratch = Scratch::new(&mirrors.store, folder, format, bases).await?;
+        if self.may_receive(bases) {
+            let scratch = self.scratch(ids, bases).await?;
+            if let Some(outcome) =
+                mirrors.monitored(self.receive(&scratch, ids, bases), scratch.path(), context).await?
+            {
+                return self.publish(scratch, outcome).await;
+            }
+        }
+        let scratch = self.scratch(ids, bases).await?;
         let options = ["--no-tags", "--no-write-fetch-head", "--no-recurse-submodules", "--no-auto-gc", "--stdin"];
         let run =
             scratch.enter(mirrors.program.to_remote([&["fetch"], &options[..], &["--", &remote.url]].concat(), remote));
@@ -74,8 +94,17 @@ impl Transfer<'_> {
             mirrors.monitored(mirrors.program.run_with_input(run, input.into()), scratch.path(), context).await?;
         // git only warns if a shallow origin has sent an incomplete history.
         outcome.success &= !outcome.stderr.contains("shallow roots");
+        self.publish(scratch, outcome).await
+    }
+
+    pub(super) async fn scratch(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> std::io::Result<Scratch> {
+        let format = bases.first().unwrap_or(&ids[0]).format();
+        Scratch::new(&self.mirrors.store, self.folder, format, bases).await
+    }
+
+    pub(super) async fn publish(&self, scratch: Scratch, outcome: Outcome) -> Result<Outcome, UpdateError> {
         if outcome.success {
-            mirrors.store.durable.run(move |durable| scratch.publish(durable)).await?;
+            self.mirrors.store.durable.run(move |durable| scratch.publish(durable)).await?;
         }
         Ok(outcome)
     }

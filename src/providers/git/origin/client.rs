@@ -146,6 +146,14 @@ impl OriginClient {
         }
     }
 
+    /// Returns whether `remote` answers commands of protocol version 2 over HTTP, if a recent listing has shown that.
+    pub(crate) fn speaks_version_2(&self, remote: &Remote) -> Option<bool> {
+        if !remote.scheme.is_http() {
+            return Some(false);
+        }
+        self.has_ls_refs.lock().expect("no panic under this lock").get(&remote.origin, Instant::now()).copied()
+    }
+
     /// Returns the upstream nodes, if `url` is on one of them.
     pub(crate) fn upstreams_of(&self, url: &str) -> Option<Arc<UpstreamUrls>> {
         self.upstreams.load_full().filter(|upstreams| upstreams.contains(url))

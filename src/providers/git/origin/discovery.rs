@@ -23,7 +23,7 @@ use crate::{
 
 /// The path and query of the request, relative to the repository.
 pub(super) const INFO_REFS: &str = "/info/refs?service=git-upload-pack";
-pub(super) const VERSION_2: (HeaderName, HeaderValue) =
+pub(crate) const VERSION_2: (HeaderName, HeaderValue) =
     (HeaderName::from_static("git-protocol"), HeaderValue::from_static("version=2"));
 /// Enough of a dumb server's response to recognize its first line.
 const SNIFF_BYTES: usize = 128;

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-const REQUEST_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-request");
+pub(crate) const REQUEST_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-request");
 const RESULT_TYPE: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
 /// How long a pack may pause. A server that is still computing sends keep-alive packets.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -40,7 +40,7 @@ type Chunks = BoxStream<'static, Result<Bytes, UpdateError>>;
 
 impl OriginClient {
     /// Returns the final URL and its response, whatever the status.
-    pub(super) async fn post(
+    pub(crate) async fn post(
         &self,
         remote: &Remote,
         repository: &str,

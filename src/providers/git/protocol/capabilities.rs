@@ -17,7 +17,7 @@ const OWN: &str = "multi_ack thin-pack side-band side-band-64k ofs-delta shallow
 const CHUNK_REFERENCES: usize = 1_000;
 
 /// A version of git's protocol. A client of version 1 also accepts version 0.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Protocol {
     #[default]
     V0,
@@ -57,15 +57,15 @@ impl Capabilities {
     pub(crate) fn format(&self) -> Format {
         if self.has("object-format=sha256") { Format::Sha256 } else { Format::Sha1 }
     }
+}
 
-    /// Encodes the capabilities that both a mirror and this origin have, in version 2.
-    pub(crate) fn handshake(&self) -> Bytes {
-        let features = Vec::from_iter(["shallow", "filter"].into_iter().filter(|name| self.has(name)));
-        let fetch = format!("fetch={}", features.join(" "));
-        let format = format!("object-format={}", self.format().name());
-        let lines = ["version 2", "ls-refs", fetch.trim_end_matches('='), &format];
-        lines.iter().flat_map(|line| packet(format!("{line}\n").as_bytes())).chain(FLUSH.iter().copied()).collect()
-    }
+/// Encodes the response to `GET info/refs` in version 2, with those of a mirror's features that `is_offered` accepts.
+pub(crate) fn handshake(format: Format, is_offered: &dyn Fn(&str) -> bool) -> Bytes {
+    let features = Vec::from_iter(["shallow", "wait-for-done", "filter"].into_iter().filter(|name| is_offered(name)));
+    let fetch = format!("fetch={}", features.join(" "));
+    let format = format!("object-format={}", format.name());
+    let lines = ["version 2", "ls-refs=unborn", fetch.trim_end_matches('='), "server-option", &format];
+    lines.iter().flat_map(|line| packet(format!("{line}\n").as_bytes())).chain(FLUSH.iter().copied()).collect()
 }
 
 /// Encodes the response to `GET info/refs` in version 0, with those of a mirror's capabilities that `is_offered` accepts.

@@ -6,7 +6,7 @@ use http::request::Parts;
 use super::{
     capabilities::{Capabilities, Protocol},
     object::ObjectId,
-    packets::{FLUSH, Packet, REQUEST_BYTES_MAX, TEXT_BYTES_MAX, decode, first, packet},
+    packets::{FLUSH, NAK, PACKFILE, Packet, REQUEST_BYTES_MAX, TEXT_BYTES_MAX, decode, first, packet},
     references::{BRANCHES, HEAD, TAGS},
 };
 use crate::provider::Scope;
@@ -121,9 +121,13 @@ impl FetchRequest {
         named.chain(self.has_flag("include-tag").then(|| TAGS.to_owned())).collect()
     }
 
-    /// Returns whether it leaves out history or files.
+    /// Returns whether it needs less than a whole history with all its files.
     pub(crate) fn is_limited(&self) -> bool {
-        self.has("filter") || (self.is_shallow() && !self.unshallows())
+        self.is_filtered() || self.has("have") || (self.is_shallow() && !self.unshallows())
+    }
+
+    pub(crate) fn is_filtered(&self) -> bool {
+        self.has("filter")
     }
 
     /// Returns whether the response has only what `wants` and the tags reach.
@@ -138,6 +142,18 @@ impl FetchRequest {
             && self.has("done")
             && !self.has("have")
             && !self.is_shallow()
+    }
+
+    /// Returns the packet before the pack, if this asks for whole histories and can read any such pack of version 2.
+    pub(crate) fn opening_of_whole_pack(&self) -> Option<&'static [u8]> {
+        let is_plain = !self.is_limited() && !self.is_shallow() && !self.has("want-ref");
+        if !is_plain || !self.has("done") || !self.has_flag("ofs-delta") {
+            return None;
+        }
+        match self.protocol {
+            Protocol::V0 => self.has_flag("side-band-64k").then_some(NAK),
+            Protocol::V2 => Some(PACKFILE),
+        }
     }
 
     /// Returns whether a complete response can end with these bytes.

@@ -34,23 +34,29 @@ pub(crate) fn request(scope: &Scope, format: Format) -> Bytes {
     [&body, FLUSH].concat().into()
 }
 
-/// Encodes a response in chunks. It may list more than the command asks for, which the protocol allows.
+/// Encodes the response to `command` in chunks.
 pub(crate) fn response(references: References, command: &Command) -> impl Iterator<Item = Bytes> + use<> {
     let line = |id: &[u8], name: &[u8], label: &[u8], value: Option<&[u8]>| {
         packet(&[id, b" ", name, value.map_or(&[], |_| label), value.unwrap_or_default(), b"\n"].concat())
     };
     let target = references.default_branch().filter(|_| command.has("symrefs"));
     let peels = command.has("peel");
-    let head = references.head_id().map(|id| line(id.to_string().as_bytes(), b"HEAD", b" symref-target:", target));
+    let mut asked = Scope::from_iter(command.values("ref-prefix"));
+    if asked.prefixes().next().is_none() {
+        asked = Scope::all();
+    }
+    let head = references.head_id().filter(|_| asked.covers(HEAD.as_bytes()));
+    let head = head.map(|id| line(id.to_string().as_bytes(), b"HEAD", b" symref-target:", target));
     let mut next = Some(Vec::new());
     let chunks = std::iter::from_fn(move || {
         let mut rest = references.starting_at(&next.take()?);
-        let lines = rest.by_ref().take(CHUNK_REFERENCES);
-        let chunk = lines.flat_map(|one| line(one.id, one.name, b" peeled:", one.peeled.filter(|_| peels))).collect();
+        let lines = rest.by_ref().take(CHUNK_REFERENCES).filter(|one| asked.covers(one.name));
+        let chunk: Vec<u8> =
+            lines.flat_map(|one| line(one.id, one.name, b" peeled:", one.peeled.filter(|_| peels))).collect();
         next = rest.next().map(|one| one.name.to_vec());
         Some(chunk)
     });
-    head.into_iter().chain(chunks).chain([FLUSH.to_vec()]).map(Bytes::from)
+    head.into_iter().chain(chunks.filter(|chunk| !chunk.is_empty())).chain([FLUSH.to_vec()]).map(Bytes::from)
 }
 
 #[cfg(test)]

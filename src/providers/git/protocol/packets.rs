@@ -26,6 +26,8 @@ pub(crate) const FLUSH: &[u8] = b"0000";
 pub(crate) const KEEP_ALIVE: &[u8] = b"0005\x01";
 /// Starts the packfile section of a response.
 pub(crate) const PACKFILE: &[u8] = b"000dpackfile\n";
+/// Precedes the pack of a clone in version 0.
+pub(crate) const NAK: &[u8] = b"0008NAK\n";
 
 pub(crate) const RESULT: HeaderValue = HeaderValue::from_static("application/x-git-upload-pack-result");
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, max-age=0, must-revalidate");
@@ -164,7 +166,7 @@ impl Command {
 
 /// Returns the objects that a fetch in any protocol version asks for.
 pub(crate) fn wants_in(request: &Parts, body: &[u8]) -> Vec<ObjectId> {
-    let body = decode(request, body, REQUEST_BYTES_MAX).unwrap_or_default();
+    let body = decode(request, body, 4 * REQUEST_BYTES_MAX).unwrap_or_default();
     let packets = std::iter::successors(first(&body), |(_, rest)| first(rest));
     let want = |line: &[u8]| ObjectId::parse(line.strip_prefix(b"want ")?.split(u8::is_ascii_whitespace).next()?);
     packets.filter_map(|(packet, _)| if let Packet::Data(line) = packet { want(line) } else { None }).collect()

@@ -8,6 +8,7 @@ use std::{
 use super::{
     coverage,
     object::ObjectId,
+    ref_filter::HIDDEN_REFS,
     references::{Edits, HEAD, Head, Reference, References, is_valid_name},
 };
 use crate::provider::Scope;
@@ -26,6 +27,23 @@ pub(crate) struct Skipped {
     pub(crate) broken: Option<ObjectId>,
 }
 
+/// The references that later listings have already decided.
+#[derive(Debug)]
+pub(crate) struct Overtaken {
+    pub(crate) scope: Scope,
+    pub(crate) names: BTreeSet<Vec<u8>>,
+}
+
+impl Overtaken {
+    pub(crate) fn none() -> Self {
+        Self { scope: Scope::none(), names: BTreeSet::new() }
+    }
+
+    pub(crate) fn covers(&self, name: &[u8]) -> bool {
+        self.scope.covers(name) || self.names.contains(name)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) edits: Edits,
@@ -40,12 +58,12 @@ impl Plan {
         Self { edits: differences(ours.iter(), theirs.iter(), |a, b| a == b), head, skipped: BTreeMap::new() }
     }
 
-    /// Plans an update of `scope` from the origin. Later listings have already been applied to `overtaken`.
+    /// Plans an update of `scope` from the origin.
     pub(crate) fn update(
         ours: &References,
         theirs: &References,
         scope: &Scope,
-        overtaken: &Scope,
+        overtaken: &Overtaken,
         broken: &Broken,
     ) -> Self {
         let is_overtaken = |name: &[u8]| {
@@ -134,13 +152,27 @@ impl Plan {
     pub(crate) fn wants(&self, ours: &References) -> BTreeSet<ObjectId> {
         let detached = if let Some(Head::Detached(id)) = self.head { Some(id) } else { None };
         let ids = self.edits.values().flatten().map(|tip| tip.id).chain(detached);
-        let mut wants = BTreeMap::from_iter(ids.map(|id| (id.to_string().into_bytes(), id)));
-        if !wants.is_empty() {
-            for one in ours.iter() {
-                wants.remove(one.id);
+        ours.without_tips(ids.collect())
+    }
+
+    /// Returns the edits that can be made while the mirror has only `stored` of the new objects. Deletions wait for the rest,
+    /// so that a renamed branch is never missing under both names, and so do the names that need a deletion.
+    pub(crate) fn moves_to(&self, stored: &BTreeSet<ObjectId>) -> Edits {
+        let is_deleted = |name: &[u8]| self.edits.get(name) == Some(&None);
+        let needs_deletion = |name: &[u8]| {
+            let folder = [name, b"/"].concat();
+            let mut parents = (0..name.len()).filter(|at| name[*at] == b'/').map(|at| &name[..at]);
+            let mut below = self.edits.range(folder.clone()..).take_while(|(other, _)| other.starts_with(&folder));
+            parents.any(is_deleted) || below.any(|(_, tip)| tip.is_none())
+        };
+        let mut moves = Edits::new();
+        for (name, tip) in &self.edits {
+            let is_stored = tip.is_some_and(|tip| stored.contains(&tip.id));
+            if is_stored && !name.starts_with(HIDDEN_REFS.as_bytes()) && !needs_deletion(name) {
+                moves.insert(name.clone(), *tip);
             }
         }
-        wants.into_values().collect()
+        moves
     }
 }
 
@@ -191,6 +223,7 @@ mod tests {
             ("a=1 c=1", "a=9 b=9 c=2", "", "-", "a=1 c=2", 2),
         ] {
             let [scope, overtaken] = [scope, overtaken].map(|prefix| Scope::from_iter([prefix]));
+            let overtaken = Overtaken { scope: overtaken, names: BTreeSet::new() };
             let plan = Plan::update(&parse(ours), &parse(theirs), &scope, &overtaken, &broken);
             assert_eq!((parse(ours).edited(&plan.edits), plan.skipped.len()), (parse(expected), skipped), "{theirs}");
         }

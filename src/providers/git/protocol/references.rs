@@ -178,6 +178,17 @@ impl References {
         self.iter().filter_map(|one| ObjectId::parse(one.id)).chain(self.head_id()).collect()
     }
 
+    /// Returns those of `ids` that no reference points at.
+    pub(crate) fn without_tips(&self, ids: BTreeSet<ObjectId>) -> BTreeSet<ObjectId> {
+        let mut ids = BTreeMap::from_iter(ids.into_iter().map(|id| (id.to_string().into_bytes(), id)));
+        if !ids.is_empty() {
+            for one in self.iter() {
+                ids.remove(one.id);
+            }
+        }
+        ids.into_values().collect()
+    }
+
     /// Returns HEAD, and the references whose names `keep` accepts.
     pub(crate) fn filtered(&self, keep: impl Fn(&[u8]) -> bool) -> Self {
         let mut records = Vec::new();

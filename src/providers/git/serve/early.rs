@@ -1,8 +1,8 @@
-//! Keeps clients waiting during the first clone of a mirror, which can outlast their timeouts. The steps before the pack are
-//! [relayed](super::relay), so the wait moves to a step that shows progress:
+//! Keeps clients waiting while the mirror downloads what they want, which can outlast their timeouts. The steps before the pack
+//! do not wait, so the wait is in a step that shows progress:
 //!
 //! ```text
-//!   "packfile" or "NAK", then every few seconds the progress of the mirror, then the pack itself
+//!   "packfile" or "NAK", then every second the progress of the mirror, then the pack itself
 //! ```
 //!
 //! A fetch whose response does not start with the pack waits without progress messages: the protocol has none there.
@@ -23,27 +23,30 @@ use crate::{
         path::{self, GitRequest},
         protocol::{
             fetch::FetchRequest,
-            packets::{self, Channel, Command, FLUSH, KEEP_ALIVE, PACKFILE, Packet, on, result},
+            packets::{self, Channel, Command, FLUSH, KEEP_ALIVE, NAK, PACKFILE, Packet, on, result},
         },
     },
     route_error::RouteError,
 };
 
-/// The interval of progress or keep-alive packets, the same as in git's own server.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval of progress or keep-alive packets. That of git's own server, 5 s, is the socket timeout of Node.js.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum length of an error message for a client.
 const REASON_CHARS_MAX: usize = 1_000;
 /// The maximum size of a response's first packet.
 const START_BYTES_MAX: usize = 64 << 10;
 
-/// Returns how `request` is handled while its mirror is being cloned.
+/// Returns how `request` is handled while there is no mirror.
 pub(crate) fn miss_policy(request: &Parts, body: &[u8]) -> MissPolicy {
     match path::classify(&request.method, request.uri.path(), request.uri.query()) {
         GitRequest::Advertisement if request.method == Method::GET => MissPolicy::Part { on: true },
+        GitRequest::Batch => MissPolicy::Part { on: true },
+        // git probes the server before a long request.
+        GitRequest::UploadPack if body == FLUSH => MissPolicy::Part { on: true },
         GitRequest::UploadPack if is_listing(request, body) => MissPolicy::Part { on: true },
         GitRequest::UploadPack => {
-            let is_limited = FetchRequest::read(request, body).is_some_and(|fetch| fetch.is_limited());
-            match (is_limited, Opening::of(request, body)) {
+            let is_early = |fetch: FetchRequest| fetch.is_limited() || fetch.opening_of_whole_pack().is_some();
+            match (FetchRequest::read(request, body).is_some_and(is_early), Opening::of(request, body)) {
                 (true, Some(_)) => MissPolicy::PartOrBegin,
                 (true, None) => MissPolicy::Part { on: true },
                 (false, Some(_)) => MissPolicy::Begin,
@@ -70,7 +73,7 @@ impl Opening {
             return Some(Self { packet: PACKFILE, quiet: command.has("no-progress") });
         }
         let fetch = FetchRequest::read(request, body).filter(FetchRequest::begins_with_nak)?;
-        Some(Self { packet: b"0008NAK\n", quiet: fetch.has_flag("no-progress") })
+        Some(Self { packet: NAK, quiet: fetch.has_flag("no-progress") })
     }
 }
 
@@ -108,7 +111,7 @@ impl Fetch {
         match std::mem::replace(&mut self.step, Step::Ended) {
             Step::Starting(pending) => {
                 self.step = Step::Waiting(pending);
-                let message = self.message("Waiting for the mirror to be made\r");
+                let message = self.message("Waiting for the mirror\r");
                 Ok(Some([self.opening.packet, &message[..]].concat().into()))
             }
             Step::Waiting(mut pending) => {
@@ -116,8 +119,8 @@ impl Fetch {
                     response = pending.response() => self.resume(response).await.map(Some),
                     () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
                         let message = match pending.progress().await {
-                            Some(bytes) => format!("Waiting for the mirror to be made: {} received\r", ByteSize(bytes).display().iec()),
-                            None => "Waiting for the mirror to be made\r".to_owned(),
+                            Some(bytes) => format!("Waiting for the mirror: {} received\r", ByteSize(bytes).display().iec()),
+                            None => "Waiting for the mirror\r".to_owned(),
                         };
                         self.step = Step::Waiting(pending);
                         Ok(Some(self.message(&message)))
@@ -158,7 +161,7 @@ impl Fetch {
         }
         match packets::first(&start) {
             Some((_, more)) if start.starts_with(self.opening.packet) => {
-                let message = self.message("Waiting for the mirror to be made: done\n");
+                let message = self.message("Waiting for the mirror: done\n");
                 let bytes = [&message[..], more].concat();
                 self.step = Step::Forwarding(rest);
                 Ok(bytes.into())
@@ -197,10 +200,10 @@ mod tests {
         Response::new(body(StreamBody::new(stream::iter(frames.collect::<Vec<_>>()))))
     }
 
-    /// Returns what a client reads if `response` arrives after twelve seconds.
+    /// Returns what a client reads if `response` arrives after two and a half seconds.
     async fn read(request: &Request<Bytes>, response: Result<Response<Body>, RouteError>) -> Result<String, BoxError> {
         let made = async {
-            tokio::time::sleep(Duration::from_secs(12)).await;
+            tokio::time::sleep(Duration::from_millis(2_500)).await;
             response
         };
         let pending = PendingResponse::new(made, || async { Some(5 << 19) }.boxed());
@@ -211,7 +214,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_gets_the_progress_of_the_mirror_and_then_the_pack() {
         let text = read(&fetch(&[]), Ok(pack(&["000", "dpackfi", "le\n000", "bx\u{1}PACK0000"]))).await.unwrap();
-        assert!(text.starts_with("000dpackfile\n0027\u{2}Waiting for the mirror to be made\r"), "{text:?}");
+        assert!(text.starts_with("000dpackfile\n001c\u{2}Waiting for the mirror\r"), "{text:?}");
         assert_eq!(text.matches("2.5 MiB received\r").count(), 2, "{text:?}");
         assert!(text.ends_with("done\n000bx\u{1}PACK0000"), "{text:?}");
     }

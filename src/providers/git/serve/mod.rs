@@ -3,6 +3,7 @@
 pub(super) mod backend;
 pub(super) mod bundle;
 pub(super) mod early;
+pub(super) mod listed;
 pub(super) mod pack_cache;
-mod relay;
+pub(super) mod relay;
 pub(super) mod stale;

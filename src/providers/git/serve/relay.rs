@@ -1,90 +1,128 @@
-//! Answers requests from the origin while there is no mirror: during its first clone, or because it fits on no node.
+//! Answers requests from the origin if that is quicker than waiting for the mirror, or if the repository fits on no node.
 //!
-//! | request | during the clone | without space |
-//! | --- | --- | --- |
-//! | capabilities | those of a mirror, which may serve the next step | those that the origin has too |
-//! | references | a listing that started after the request arrived | the same |
-//! | shallow or partial fetch | relayed, and shared through the pack cache | relayed |
-//! | other fetch | waits | relayed |
-//! | file, directory, archive | from a snapshot of its commit | the same |
+//! | request | without a mirror | with a mirror that lacks its wants | without space |
+//! | --- | --- | --- | --- |
+//! | capabilities | those of a mirror, which may serve the next step | | those that the origin has too |
+//! | references | a listing that started after the request arrived | | the same |
+//! | filtered fetch | relayed, and shared through the pack cache | the same | relayed |
+//! | fetch that is shallow or has haves | the same | waits for its wants | relayed |
+//! | other fetch | reads the first pack of the mirror, or waits for that | waits for its wants | relayed |
+//! | LFS batch | answered | | answered |
+//! | file, directory, archive | from a snapshot of its commit | | the same |
+//!
+//! Each response names what it has shown in an [`Unstored`], which the node then fetches.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::{future::BoxFuture, stream};
-use http::{HeaderValue, Request, Response, header, request::Parts};
-use http_body::Frame;
-use http_body_util::StreamBody;
-use sha2::{Digest, Sha256};
+use futures::future::BoxFuture;
+use http::{Request, Response, request::Parts};
+use tokio::time::Instant;
 
-use super::pack_cache::CacheKey;
+use super::{
+    listed::{Listing, advertised},
+    pack_cache::CacheKey,
+};
 use crate::{
     key::Key,
     provider::{
-        Body, BoxError, PassThrough, SECOND_OPINION, Scope, ServeError, UpdateError, body, empty, full,
+        Body, PassThrough, SECOND_OPINION, Scope, ServeError, Unstored, UpdateError, empty, full,
         origin_gate::{Cost, OriginGate, OriginResult},
         tier::report_age,
     },
     providers::{
         git::{
             browse::Route,
-            mirror::{
-                inspect::LISTING_BYTES_MAX,
-                pending::{FetchId, PendingClone},
-            },
+            mirror::activity::lock,
             origin::{lister::Lister, template::Remote},
             path::{self, GitRequest},
             protocol::{
-                advertisement::MEDIA_TYPE,
-                capabilities::{Capabilities, Protocol, advertisement},
+                capabilities::{Capabilities, Protocol, handshake},
                 fetch::FetchRequest,
-                ls_refs,
                 object::{Format, ObjectId},
-                packets::{Command, FLUSH, result},
+                packets::{FLUSH, result},
                 ref_filter::RefFilter,
                 references::{HEAD, References, TAGS},
             },
             resource::Caller,
             setup::Git,
         },
+        key_store::KEY_FILE,
         programs::Priority,
     },
-    util::body::buffer_prefix,
+    util::{body::buffer_prefix, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
 /// The limit for a request that is passed through: a million wanted objects.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// A directory or an archive first waits this long, within which a small mirror is ready.
 const SNAPSHOT_DELAY: Duration = Duration::from_secs(1);
+/// How many repositories' capabilities are cached, and for how long.
+const CAPABILITIES_MAX: usize = 4_096;
+const CAPABILITIES_TTL: Duration = Duration::from_secs(60);
+/// The wants of one fetch that the mirror fetches by id. A longer list has listed tips, or blobs that those reach.
+const PARTS_MAX: usize = 16;
 
 /// `None` if only a mirror can respond.
 type Relayed = Result<Option<Response<Body>>, UpdateError>;
 type Gate = Option<Arc<dyn OriginGate>>;
+/// `None` unless the origin is a smart HTTP server.
+type Advertised = Option<Capabilities>;
+
+/// What the relays of one node share.
+pub(crate) struct Relays {
+    capabilities: Mutex<TtlMap<(Key, Protocol), Advertised, Instant>>,
+    handshakes: SingleFlight<(Key, Protocol), Result<Advertised, UpdateError>>,
+    listings: SingleFlight<(Key, Scope), Result<References, UpdateError>>,
+}
+
+impl Default for Relays {
+    fn default() -> Self {
+        let (handshakes, listings) = Default::default();
+        Self { capabilities: TtlMap::new(CAPABILITIES_MAX).into(), handshakes, listings }
+    }
+}
+
+/// The state of the repository at this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mirror {
+    ToCome,
+    /// It lacks objects that the request wants.
+    Behind,
+    WithoutSpace,
+}
 
 /// One request.
 struct Relay<'a> {
     git: &'a Git,
     key: &'a Key,
-    remote: &'a Remote,
-    /// `None` if there will be no mirror.
-    clone: Option<&'a PendingClone>,
+    remote: Remote,
+    mirror: Mirror,
     head: &'a Parts,
 }
 
 impl Git {
-    /// Serves a request for a mirror that is being cloned. Failures are left for the clone to report.
-    pub(crate) async fn respond_early(
-        &self,
-        key: &Key,
-        request: Request<Bytes>,
-    ) -> Result<Option<Response<Body>>, ServeError> {
-        let Some(clone) = self.mirrors.pending.get(key) else { return Ok(None) };
+    /// Serves a request that the mirror cannot serve yet, unless it should wait for the mirror.
+    pub(crate) async fn relay(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         let (head, sent) = request.into_parts();
-        let relay = Relay { git: self, key, remote: &clone.remote, clone: Some(&clone), head: &head };
-        let mut response = Box::pin(relay.respond(&sent)).await.unwrap_or_else(|error| {
-            tracing::debug!(%key, %error, "cannot relay a request; it waits for the clone");
-            None
-        });
+        let is_held = self.mirrors.store.holds(key, KEY_FILE).await?;
+        let fetch = FetchRequest::read(&head, &sent);
+        if is_held && !fetch.as_ref().is_some_and(FetchRequest::is_filtered) {
+            return Ok(None);
+        }
+        if let Some(fetch) = fetch.filter(|fetch| !fetch.is_limited()) {
+            let mut response = self.mirrors.read_first_pack(key, &fetch).await;
+            if let Some(response) = &mut response {
+                response.extensions_mut().insert(self.unstored(key, &fetch.wants));
+            }
+            return Ok(response);
+        }
+        let mirror = if is_held { Mirror::Behind } else { Mirror::ToCome };
+        let mut response = self.run_relay(key, mirror, &head, &sent).await?;
         if let Some(response) = &mut response {
             report_age(&head, response.headers_mut(), Duration::ZERO);
         }
@@ -94,171 +132,171 @@ impl Git {
     /// Serves a request for a repository that no node has space for.
     pub(crate) async fn pass_through(&self, key: &Key, head: Parts, sent: Body) -> Result<Response<Body>, ServeError> {
         let sent = buffer_prefix(sent, REQUEST_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-        let sent = &sent.into_bytes().map_err(|_| ServeError::NotHeld)?;
-        let head = &head;
+        let sent = sent.into_bytes().map_err(|_| ServeError::NotHeld)?;
         let mut response = if path::classify(&head.method, head.uri.path(), head.uri.query()) == GitRequest::Batch {
-            self.lfs.batches.respond(key, Request::from_parts(head.clone(), full(sent.clone()))).await?
+            self.lfs.batches.respond(key, Request::from_parts(head, full(sent))).await?
         } else {
-            let relay = |remote: Remote| async move {
-                let relay = Relay { git: self, key, remote: &remote, clone: None, head };
-                if remote.scheme.is_http() { relay.respond(sent).await } else { Ok(None) }
-            };
-            self.origin
-                .run(key, false, relay)
-                .await
-                .map_err(|error| ServeError::Failed(error.into()))?
-                .ok_or(ServeError::NotHeld)?
+            self.run_relay(key, Mirror::WithoutSpace, &head, &sent).await?.ok_or(ServeError::NotHeld)?
         };
         response.headers_mut().remove(SECOND_OPINION);
         response.extensions_mut().insert(PassThrough);
         Ok(response)
     }
 
-    /// Returns an empty repository for advertising capabilities, creating it on first use.
-    async fn empty_repository(&self, format: Format) -> Result<PathBuf, UpdateError> {
-        let path = self.mirrors.store.root().join(format!("blank-{}", format.name()));
-        let make = async { self.mirrors.init(&path, format).await.map(|()| path.clone()) };
-        self.empty_repositories[format as usize].get_or_try_init(|| make).await.cloned()
+    /// Describes the objects that a client is about to get.
+    fn unstored(&self, key: &Key, wants: &[ObjectId]) -> Unstored {
+        let names = self.mirrors.names_of(key, &wants.iter().copied().collect());
+        Unstored {
+            scope: None,
+            parts: wants.iter().take(PARTS_MAX).map(ObjectId::to_string).collect(),
+            tips: names.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
+        }
+    }
+
+    async fn run_relay(
+        &self,
+        key: &Key,
+        mirror: Mirror,
+        head: &Parts,
+        sent: &Bytes,
+    ) -> Result<Option<Response<Body>>, ServeError> {
+        let relay =
+            |remote| async move { Box::pin(Relay { git: self, key, remote, mirror, head }.respond(sent)).await };
+        let relayed = Box::pin(self.origin.run(key, mirror == Mirror::Behind, relay)).await;
+        relayed.map_err(|error| ServeError::Failed(error.into()))
     }
 }
 
 impl Relay<'_> {
-    async fn respond(&self, sent: &[u8]) -> Relayed {
+    async fn respond(&self, sent: &Bytes) -> Relayed {
         let head = self.head;
+        if self.mirror == Mirror::WithoutSpace && !self.remote.scheme.is_http() {
+            return Ok(None);
+        }
         if let Some(route) = self.git.browser.route(head) {
             let Some(route) = route.ok().filter(Route::reads_one_tree) else { return Ok(None) };
             return self.browse(route).await;
         }
-        match path::classify(&head.method, head.uri.path(), head.uri.query()) {
-            GitRequest::Advertisement if Protocol::of(head) == Protocol::V2 => self.handshake().await,
-            GitRequest::Advertisement => self.advertise().await,
+        match (Listing::read(head, sent), path::classify(&head.method, head.uri.path(), head.uri.query())) {
+            (Some(listing), _) => self.answer(&listing).await,
+            (None, GitRequest::Advertisement) if Protocol::of(head) == Protocol::V2 => self.handshake().await,
             // git probes the server before a long request.
-            GitRequest::UploadPack if sent == FLUSH => Ok(Some(result(empty()))),
-            GitRequest::UploadPack => match Command::read(head, sent).filter(|command| command.name == "ls-refs") {
-                Some(command) => {
-                    let listed = self.list(&ls_refs::scope(&command)).await?;
-                    Ok(listed.map(|listed| result(streamed(ls_refs::response(listed, &command)))))
-                }
-                None => self.fetch(sent).await,
-            },
+            (None, GitRequest::UploadPack) if sent == FLUSH => Ok(Some(result(empty()))),
+            (None, GitRequest::UploadPack) => self.fetch(sent).await,
+            (None, GitRequest::Batch) => self.batch(sent).await,
             _ => Ok(None),
         }
     }
 
     async fn handshake(&self) -> Relayed {
         let origin = self.capabilities(Protocol::V2).await?;
-        let Some(clone) = self.clone else {
-            return match origin.filter(|origin| origin.protocol == Protocol::V2) {
-                Some(origin) => Ok(Some(advertised(full(origin.handshake())))),
-                None => self.advertise().await,
-            };
+        let format = match &origin {
+            // Only a client of the origin's protocol version can have its fetch relayed.
+            Some(origin) if origin.protocol == Protocol::V0 => return self.answer(&Listing::Advertisement).await,
+            Some(origin) => Some(origin.format()),
+            None if self.mirror == Mirror::WithoutSpace => None,
+            None => self.list(&Scope::from_iter([HEAD])).await?.format(),
         };
-        let format = async {
-            match origin {
-                Some(origin) => Some(origin.format()),
-                None => self.list_now(&Scope::from_iter([HEAD])).await.ok()?.format(),
-            }
-        };
-        let Some(format) = *clone.format.get_or_init(|| format).await else { return Ok(None) };
-        let repository = self.git.empty_repository(format).await?;
-        let request = Request::from_parts(self.head.clone(), empty());
-        self.git.backend.exchange(&repository, "/info/refs", request).await.map(Some).map_err(failed)
+        let is_offered = |name: &str| self.offers(origin.as_ref(), name);
+        Ok(format.map(|format| advertised(full(handshake(format, &is_offered)))))
     }
 
-    /// Lists all references in version 0.
-    async fn advertise(&self) -> Relayed {
-        let listed = match self.clone {
-            _ if !self.remote.scheme.is_http() => None,
-            None => self.discover().await?,
-            Some(clone) => {
-                let origin = || clone.capabilities[Protocol::V0 as usize].get().cloned();
-                if origin().is_some_and(|origin| origin.is_none_or(|origin| origin.is_shallow)) {
-                    return Ok(None);
-                }
-                self.list(&Scope::all()).await?.zip(origin().flatten())
-            }
-        };
-        let Some((references, origin)) = listed.filter(|(_, origin)| !origin.is_shallow) else { return Ok(None) };
-        Ok(Some(advertised(streamed(advertisement(references, &|name| self.clone.is_some() || origin.has(name))))))
+    async fn answer(&self, listing: &Listing) -> Relayed {
+        let is_advertisement = matches!(listing, Listing::Advertisement);
+        if is_advertisement && !self.remote.scheme.is_http() {
+            return Ok(None);
+        }
+        let scope = listing.scope();
+        let references = self.list(&scope).await?;
+        let origin = self.cached(Protocol::V0).flatten();
+        // Only git can list an unborn HEAD, or where a shallow history ends.
+        let is_unborn = references.head.is_none() && self.mirror != Mirror::WithoutSpace;
+        if is_unborn || is_advertisement && origin.as_ref().is_none_or(|origin| origin.is_shallow) {
+            return Ok(None);
+        }
+        let mut response = listing.respond(references, &|name| self.offers(origin.as_ref(), name));
+        response.extensions_mut().insert(Unstored::listing(scope));
+        Ok(Some(response))
+    }
+
+    /// Returns whether a client may use a capability of mirrors.
+    fn offers(&self, origin: Option<&Capabilities>, name: &str) -> bool {
+        self.mirror != Mirror::WithoutSpace || origin.is_some_and(|origin| origin.has(name))
     }
 
     async fn fetch(&self, sent: &[u8]) -> Relayed {
-        let Some(clone) = self.clone else {
+        if self.mirror == Mirror::WithoutSpace {
             let Some(fetch) = FetchRequest::read_within(self.head, sent, REQUEST_BYTES_MAX as u64) else {
                 return Ok(None);
             };
             let Some(fetch) = self.permitted(fetch).await? else { return Ok(None) };
-            return self.git.origin.relay(self.remote, fetch).await.map(Some);
-        };
+            return self.git.origin.relay(&self.remote, fetch).await.map(Some);
+        }
         // Without a sideband, an aborted pack looks like a complete one.
         let fetch = FetchRequest::read(self.head, sent).filter(|fetch| fetch.is_limited() && fetch.has_sideband());
         let Some(fetch) = fetch else { return Ok(None) };
-        let id = Sha256::digest(fetch.encode()).into();
-        self.once(id, Box::pin(self.share(clone, id, fetch))).await
+        let Some(fetch) = self.permitted(fetch).await? else { return Ok(None) };
+        let unstored = self.git.unstored(self.key, &fetch.wants);
+        let mut response = self.share(fetch).await?;
+        if response.headers().contains_key(SECOND_OPINION) {
+            // The mirror serves some objects that the origin refuses by id.
+            return Err(failed("the origin refuses an object"));
+        }
+        response.extensions_mut().insert(unstored);
+        Ok(Some(response))
     }
 
     /// Relays a fetch once for all clients.
-    async fn share(&self, clone: &PendingClone, id: FetchId, fetch: FetchRequest) -> Relayed {
+    async fn share(&self, fetch: FetchRequest) -> OriginResult {
         let mirrors = &self.git.mirrors;
-        let Some(fetch) = self.permitted(fetch).await?.filter(|fetch| clone.promise(id, &fetch.wants)) else {
-            return Ok(None);
-        };
         let cache_key = CacheKey::new(&mirrors.store.key_dir(self.key), Caller::Client, self.head, &fetch.encode())
-            .with([&clone.number.to_be_bytes()[..]])
-            .reading(fetch.scope(), &clone.served());
+            .with([&b"relayed"[..]])
+            .reading(fetch.scope(), &mirrors.findings.recent_references(self.key));
         let origin = self.git.origin.clone();
         let remote = self.remote.clone();
         let gate = self.gate();
         let produce = Box::pin(async move {
             pass(gate, Cost::Download, Box::pin(origin.relay(&remote, fetch))).await.map_err(ServeError::shortage)
         });
-        let response = mirrors.pack_cache.share(cache_key, || Priority::Normal, None, produce).await.map_err(failed)?;
-        // The mirror serves some objects that the origin refuses by id.
-        Ok(Some(response).filter(|response| !response.headers().contains_key(SECOND_OPINION)))
+        mirrors.pack_cache.share(cache_key, || Priority::Normal, None, produce).await.map_err(failed)
+    }
+
+    async fn batch(&self, sent: &Bytes) -> Relayed {
+        let batches = &self.git.lfs.batches;
+        self.gated(Cost::Check, batches.confirm(self.key, sent)).await?;
+        let request = Request::from_parts(self.head.clone(), full(sent.clone()));
+        let mut response = batches.respond(self.key, request).await.map_err(failed)?;
+        // In an outage, only a holder of the mirror answers a batch.
+        response.extensions_mut().insert(Unstored::default());
+        Ok(Some(response))
     }
 
     async fn browse(&self, route: Route) -> Relayed {
         if !self.remote.scheme.is_http() {
             return Ok(None);
         }
-        if self.clone.is_some() && !route.is_raw() {
+        if self.mirror == Mirror::ToCome && !route.is_raw() {
             tokio::time::sleep(SNAPSHOT_DELAY).await;
         }
-        self.once(Sha256::digest(self.head.uri.path()).into(), self.browse_snapshot(route)).await
-    }
-
-    async fn browse_snapshot(&self, route: Route) -> Relayed {
         let Git { mirrors, browser, .. } = self.git;
-        let listed = if route.is_immutable() { Some(References::default()) } else { self.list(&route.scope()).await? };
-        let Some(references) = listed else { return Ok(None) };
-        let Some(commit) = route.tip_in(&references) else { return Ok(route.unknown_revision()) };
-        let id = Sha256::digest(commit.to_string()).into();
-        let is_permitted = references.ids().contains(&commit) || self.may_want(&[commit]).await?;
-        if !is_permitted || !self.clone.is_none_or(|clone| clone.promise(id, &[commit])) {
-            return Ok(None);
-        }
-        let fetch = self.gated(Cost::Download, mirrors.fetch_snapshot(self.remote, commit));
-        let respond = async {
-            let snapshot = mirrors.snapshots.get(self.key, commit, fetch).await?;
-            browser
-                .serve_snapshot(mirrors, self.key, (snapshot, references), route, self.head.clone())
-                .await
-                .map(Some)
-                .map_err(failed)
+        let scope = Some(route.scope()).filter(|_| !route.is_immutable());
+        let references = match &scope {
+            Some(scope) => self.list(scope).await?,
+            None => References::default(),
         };
-        self.once(id, respond).await
-    }
-
-    /// Runs `relay`, unless it has failed before. The node asks again and again for a waiting request.
-    async fn once(&self, id: FetchId, relay: impl Future<Output = Relayed>) -> Relayed {
-        if self.clone.is_some_and(|clone| clone.has_declined(id)) {
+        if scope.is_some() && references.head.is_none() && self.mirror == Mirror::ToCome {
             return Ok(None);
         }
-        let relayed = Box::pin(relay).await;
-        if let (Some(clone), Ok(None) | Err(_)) = (self.clone, &relayed) {
-            clone.decline(id);
+        let Some(commit) = route.tip_in(&references) else { return Ok(route.unknown_revision()) };
+        if !references.ids().contains(&commit) && !self.may_want(&[commit]).await? {
+            return Ok(None);
         }
-        relayed
+        let fetch = self.gated(Cost::Download, mirrors.fetch_snapshot(&self.remote, commit));
+        let snapshot = mirrors.snapshots.get(self.key, commit, fetch).await?;
+        let served = browser.serve_snapshot(mirrors, self.key, (snapshot, references), route, self.head.clone()).await;
+        let mut response = served.map_err(failed)?;
+        response.extensions_mut().insert(Unstored { scope, parts: vec![commit.to_string()], tips: Vec::new() });
+        Ok(Some(response))
     }
 
     /// Returns the request for the origin, unless that lacks a capability, or could send what a mirror would not have.
@@ -282,66 +320,59 @@ impl Relay<'_> {
             let tips = BTreeSet::from_iter(listings.iter().flat_map(References::ids));
             wants.iter().all(|id| tips.contains(id))
         };
-        if !self.is_restricted() || self.clone.is_some_and(|clone| are_tips(&clone.served())) {
+        if !self.is_restricted() || are_tips(&self.git.mirrors.findings.recent_references(self.key)) {
             return Ok(true);
         }
-        Ok(are_tips(&[self.list_now(&Scope::all()).await?]))
+        Ok(self.mirror != Mirror::Behind && are_tips(&[self.list(&Scope::all()).await?]))
     }
 
-    async fn capabilities(&self, protocol: Protocol) -> Result<Option<Capabilities>, UpdateError> {
+    async fn capabilities(&self, protocol: Protocol) -> Result<Advertised, UpdateError> {
         if !self.remote.scheme.is_http() {
             return Ok(None);
         }
-        let ask = Box::pin(self.gated(Cost::Check, self.git.origin.capabilities(self.remote, protocol)));
-        let Some(clone) = self.clone else { return ask.await };
+        if let Some(cached) = self.cached(protocol) {
+            return Ok(cached);
+        }
         let ask = async {
-            let asked = ask.await;
-            if asked.is_err() {
-                // A listing would fail too.
-                let _ = clone.format.set(None);
-            }
-            asked.ok().flatten()
+            let advertised = self.gated(Cost::Check, self.git.origin.capabilities(&self.remote, protocol)).await?;
+            self.cache(protocol, advertised.clone());
+            Ok(advertised)
         };
-        Ok(clone.capabilities[protocol as usize].get_or_init(|| ask).await.clone())
+        self.git.relays.handshakes.join_running(&(self.key.clone(), protocol), Box::pin(ask)).await
     }
 
-    /// Returns a listing for the client, which the mirror then has to catch up with.
-    async fn list(&self, scope: &Scope) -> Result<Option<References>, UpdateError> {
-        let Some(clone) = self.clone else { return self.list_now(scope).await.map(Some) };
-        let list = async {
-            let listed = self.list_now(scope).await;
-            let listed =
-                listed.inspect_err(|error| tracing::debug!(key = %self.key, %error, "no early listing")).ok()?;
-            // Only the clone learns the target of an unborn HEAD.
-            (listed.head.is_some() && (scope.is_all() || listed.records().len() < LISTING_BYTES_MAX)).then_some(listed)
-        };
-        Ok(clone.advertise(scope, list).await)
+    fn cached(&self, protocol: Protocol) -> Option<Advertised> {
+        lock(&self.git.relays.capabilities).get(&(self.key.clone(), protocol), Instant::now()).cloned()
+    }
+
+    fn cache(&self, protocol: Protocol, advertised: Advertised) {
+        let subject = (self.key.clone(), protocol);
+        lock(&self.git.relays.capabilities).insert(subject, advertised, Instant::now(), CAPABILITIES_TTL);
+    }
+
+    /// Returns a listing that started after this call, because an earlier one could hide a push.
+    async fn list(&self, scope: &Scope) -> Result<References, UpdateError> {
+        let list = self.git.mirrors.keep_listed(self.key, scope, self.list_now(scope));
+        self.git.relays.listings.join_next(&(self.key.clone(), scope.clone()), Box::pin(list)).await
     }
 
     async fn list_now(&self, scope: &Scope) -> Result<References, UpdateError> {
-        if scope.is_all()
-            && self.remote.scheme.is_http()
-            && let Some((references, _)) = self.discover().await?
-        {
-            return Ok(references);
-        }
         let filter = self.git.mirrors.ref_filter.load_full();
-        self.gated(Cost::Check, self.lister(scope, &filter).list()).await
-    }
-
-    /// Reads the advertisement of version 0, and keeps its capabilities.
-    async fn discover(&self) -> Result<Option<(References, Capabilities)>, UpdateError> {
-        let filter = self.git.mirrors.ref_filter.load_full();
-        let listed = self.gated(Cost::Check, self.lister(&Scope::all(), &filter).with_capabilities()).await?;
-        if let Some(clone) = self.clone {
-            let _ = clone.capabilities[Protocol::V0 as usize].set(listed.as_ref().map(|(_, origin)| origin.clone()));
+        let lister = self.lister(scope, &filter);
+        if scope.is_all() && self.remote.scheme.is_http() {
+            let listed = self.gated(Cost::Check, lister.with_capabilities()).await?;
+            let (references, advertised) = listed.unzip();
+            self.cache(Protocol::V0, advertised);
+            if let Some(references) = references {
+                return Ok(references);
+            }
         }
-        Ok(listed)
+        self.gated(Cost::Check, lister.list()).await
     }
 
     fn lister<'a>(&'a self, scope: &'a Scope, filter: &'a RefFilter) -> Lister<'a> {
-        let format = self.clone.and_then(|clone| *clone.format.get()?).unwrap_or(Format::Sha1);
-        Lister { origin: &self.git.origin, remote: self.remote, filter, scope, format, on_name: &|_| {} }
+        let format = self.cached(Protocol::V2).flatten().map_or(Format::Sha1, |origin| origin.format());
+        Lister { origin: &self.git.origin, remote: &self.remote, filter, scope, format, on_name: &|_| {} }
     }
 
     /// The node has already admitted a request that it passes through, so that has no gate.
@@ -369,16 +400,6 @@ async fn pass(gate: Gate, cost: Cost, call: BoxFuture<'_, OriginResult>) -> Orig
         Some(gate) => gate.pass(cost, call).await,
         None => call.await,
     }
-}
-
-fn advertised(content: Body) -> Response<Body> {
-    let mut response = result(content);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
-    response
-}
-
-fn streamed(chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Body {
-    body(StreamBody::new(stream::iter(chunks.map(|chunk| Ok::<_, BoxError>(Frame::data(chunk))))))
 }
 
 fn failed(error: impl ToString) -> UpdateError {

@@ -1,0 +1,118 @@
+//! Downloads the first pack of a mirror through the pack cache, so that full clones read it while it arrives.
+//!
+//! ```text
+//!   the origin --> spool --> git index-pack --> the mirror
+//!                    '-----> each client that wants exactly the listed branches and tags
+//! ```
+//!
+//! This needs the listing that a client was served. Without one, or if anything is unusual, `git clone` creates the mirror.
+
+use std::collections::BTreeSet;
+
+use bytes::{Bytes, BytesMut};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::ready, stream};
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+
+use super::{receive::Completeness, store::Mirrors, transfer::Transfer};
+use crate::{
+    key::Key,
+    provider::{Body, ServeError, UpdateContext, UpdateError, body},
+    providers::{
+        git::{
+            origin::{discovery::VERSION_2, template::Remote},
+            protocol::{
+                coverage,
+                fetch::FetchRequest,
+                object::ObjectId,
+                pack_request::{self, Negotiation},
+                packets::PACKFILE,
+                plan::{Broken, Overtaken, Plan},
+                references::References,
+            },
+            serve::pack_cache::CacheKey,
+        },
+        key_store::StagingDir,
+        programs::Priority,
+    },
+};
+
+/// A clone with more wants is too long for a node to inspect.
+const WANTS_MAX: usize = 10_000;
+
+impl Mirrors {
+    /// Creates a repository with the branches and tags that a client was listed. Returns `None` if `git clone` has to do it.
+    pub(super) async fn stage_listed(
+        &self,
+        key: &Key,
+        remote: &Remote,
+        context: &UpdateContext,
+    ) -> Result<Option<StagingDir>, UpdateError> {
+        let scope = coverage::initial();
+        let Some(listed) = self.findings.first_listing(key, &scope) else { return Ok(None) };
+        let empty = References::default();
+        let plan = Plan::update(&empty, &listed, &scope, &Overtaken::none(), &Broken::new());
+        let wants = plan.wants(&empty);
+        let ids = Vec::from_iter(wants.iter().copied());
+        let is_usual = (1..=WANTS_MAX).contains(&ids.len()) && listed.head.is_some() && plan.skipped.is_empty();
+        if !is_usual || self.origin.speaks_version_2(remote) == Some(false) {
+            return Ok(None);
+        }
+        let Some(fetch) = request_for(&ids) else { return Ok(None) };
+        let staging = self.store.staging()?;
+        let (response, ()) = tokio::try_join!(biased;
+            self.origin.relay(remote, fetch).map(|response| Ok(response.ok())),
+            self.init(staging.path(), ids[0].format()),
+        )?;
+        let Some(response) = response else { return Ok(None) };
+        // That of an earlier attempt may be broken.
+        self.pack_cache.forget(&self.store.key_dir(key));
+        let Ok(response) = self.spool(key, Ok(response)).await else { return Ok(None) };
+        let transfer = Transfer::new(self, staging.path(), remote, context);
+        let scratch = transfer.scratch(&ids, &BTreeSet::new()).await?;
+        let receive = async {
+            let Ok(pack) = transfer.pack_in(response).await else { return Ok(None) };
+            let _offer = self.first_packs.offer(key, wants);
+            transfer.store_pack(&scratch, pack, &ids, Completeness::SelfContained).await
+        };
+        let Some(outcome) = self.monitored(receive, scratch.path(), context).await? else { return Ok(None) };
+        transfer.publish(scratch, outcome).await?;
+        let ours = self.read(staging.path()).await?;
+        self.write_staged(staging.path(), ours, plan).await?;
+        Ok(Some(staging))
+    }
+
+    /// Waits for the first pack of `key`, and returns it as the response to `fetch` if it has the same wants.
+    pub(crate) async fn read_first_pack(&self, key: &Key, fetch: &FetchRequest) -> Option<Response<Body>> {
+        let opening = fetch.opening_of_whole_pack()?;
+        let wants = BTreeSet::from_iter(fetch.wants.iter().copied());
+        if !self.first_packs.will_have(key, &wants).await {
+            return None;
+        }
+        let gone = ServeError::shortage("the start of the first pack is not kept any more");
+        let (head, mut rest) = self.spool(key, Err(gone)).await.ok()?.into_parts();
+        let mut start = BytesMut::new();
+        while start.len() < PACKFILE.len() {
+            start.extend_from_slice(&rest.frame().await?.ok()?.into_data().ok()?);
+        }
+        let start = Bytes::from([opening, start.strip_prefix(PACKFILE)?].concat());
+        let chunks = stream::once(ready(Ok(start))).chain(rest.into_data_stream());
+        Some(Response::from_parts(head, body(StreamBody::new(chunks.map_ok(Frame::data)))))
+    }
+
+    /// Returns a reader of the first pack. `response` is used if the pack cache has none.
+    async fn spool(
+        &self,
+        key: &Key,
+        response: Result<Response<Body>, ServeError>,
+    ) -> Result<Response<Body>, ServeError> {
+        let cache_key = CacheKey::immutable(&self.store.key_dir(key), "the first pack");
+        self.pack_cache.share(cache_key, || Priority::Normal, None, ready(response).boxed()).await
+    }
+}
+
+fn request_for(wants: &[ObjectId]) -> Option<FetchRequest> {
+    let (head, ()) = Request::post("/").header(VERSION_2.0, VERSION_2.1).body(()).ok()?.into_parts();
+    FetchRequest::read(&head, &pack_request::encode(wants, &BTreeSet::new(), Negotiation::Done))
+}
