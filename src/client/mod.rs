@@ -502,6 +502,11 @@ impl Client {
         self.shared.lookup.live_holders(key).into_iter().any(|(_, state)| state != HolderState::Failed)
     }
 
+    #[cfg(feature = "gateway")]
+    pub(crate) fn is_repository(&self, key: &Key) -> bool {
+        self.shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some())
+    }
+
     /// Returns the key whose read permission covers `key`; see [`Provider::read_as`].
     ///
     /// [`Provider::read_as`]: crate::provider::Provider::read_as

@@ -18,10 +18,15 @@ use http::HeaderValue;
 use siphasher::sip::SipHasher13;
 use tokio::time::Instant;
 
-use crate::util::rate_limiter::KeyedRateLimiter;
+use crate::{
+    key::Key,
+    util::{rate_limiter::KeyedRateLimiter, ttl_map::TtlMap},
+};
 
 /// The window of the limit on new keys.
 const MINUTE: Duration = Duration::from_secs(60);
+/// How many repositories are remembered as charged.
+const CHARGED_MAX: usize = 4_096;
 /// The burst of the byte limit, as time at the allowed rate.
 const BURST: Duration = Duration::from_millis(250);
 
@@ -78,7 +83,18 @@ pub(crate) struct ClientLimits {
     pub(crate) new_keys_per_minute: AtomicUsize,
     pub(crate) bytes_per_second: AtomicU64,
     new_keys: Mutex<KeyedRateLimiter<Caller>>,
+    charged: Charged,
     bytes: Mutex<KeyedRateLimiter<Caller>>,
+}
+
+/// The new repositories of the last minute.
+#[derive(Debug)]
+struct Charged(Mutex<TtlMap<Key, (), Instant>>);
+
+impl Default for Charged {
+    fn default() -> Self {
+        Self(TtlMap::new(CHARGED_MAX).into())
+    }
 }
 
 impl ClientLimits {
@@ -93,6 +109,21 @@ impl ClientLimits {
 
     pub(crate) fn limits_new_keys(&self) -> bool {
         self.new_keys_per_minute.load(Ordering::Relaxed) > 0
+    }
+
+    /// Calls `charge` for the first request to a new repository. git sends several before the fetch of its mirror starts.
+    pub(crate) fn new_repository(
+        &self,
+        key: &Key,
+        charge: impl FnOnce() -> Result<(), Duration>,
+    ) -> Result<(), Duration> {
+        let now = Instant::now();
+        let mut charged = self.charged.0.lock().expect("no panic under this lock");
+        if charged.get(key, now).is_none() {
+            charge()?;
+            charged.insert(key.clone(), (), now, MINUTE);
+        }
+        Ok(())
     }
 
     /// Charges the client for a key that no node holds.

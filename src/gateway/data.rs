@@ -160,7 +160,12 @@ async fn route(
         let quota = fetch_quota(state, &principal.caller, refusal.clone());
         // A mirror charges for the keys that it actually requests.
         if mount.is_none() && !state.client.is_held_or_fetching(key) {
-            (quota.0)().map_err(MountError::Quota)?;
+            let charged = if state.client.is_repository(key) {
+                state.client_limits.new_repository(key, &*quota.0)
+            } else {
+                (quota.0)()
+            };
+            charged.map_err(MountError::Quota)?;
         }
         request.extensions_mut().insert(quota);
         request.extensions_mut().insert(refusal);

@@ -2,7 +2,7 @@
 //!
 //! Normally the sender has applied the maximum age. An observer cannot, because it has no provider; nor can an older member, or one
 //! that reaches the holders only through a relay. This node then routes the request as if its own client had sent it. That adds at
-//! most one hop, because it marks the request as validated.
+//! most one hop, because it marks the request as validated. It also routes the git fetches of an observer, whose wants the mirror may lack.
 
 use std::sync::Arc;
 
@@ -10,7 +10,13 @@ use http::{Method, Request, Response};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{correct_claim::correct_claim, local::serve_local, policy::RequestPolicy, replay::Replay, route::Router};
+use super::{
+    correct_claim::correct_claim,
+    local::serve_local,
+    policy::{FromObserver, RequestPolicy},
+    replay::Replay,
+    route::Router,
+};
 use crate::{
     core::scrub::Why,
     key::Key,
@@ -37,7 +43,10 @@ pub(crate) async fn serve_peer(
         let inspected = timeout(limit, inspect(shared, key, request)).await;
         let (policy, inspected) = inspected.map_err(|_| Rejection::Malformed("its body timed out".into()))??;
         request = inspected;
-        if policy.max_age.is_some() {
+        let is_repository = shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some());
+        let may_miss =
+            is_repository && request.method() == Method::POST && request.extensions().get::<FromObserver>().is_some();
+        if policy.max_age.is_some() || may_miss {
             return route_here(shared, key, request).await;
         }
     }

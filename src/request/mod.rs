@@ -82,6 +82,7 @@ pub(crate) use self::{
     export_batch::export_batch,
     from_peer::serve_peer,
     message::{Undelivered, deliver, deliver_to},
+    policy::FromObserver,
     relay::pass_on,
     validator::{ask_origin_here, validate_here},
 };

@@ -120,7 +120,7 @@ async fn fetch(shared: &Arc<Shared>, Due { key, fetch, is_retry }: &Due) -> Step
         if last_forget(shared, key).await > fetch.forget {
             return Err(Attempted::Obsolete);
         }
-    } else if shared.lookup.holders(key).is_empty() {
+    } else if shared.lookup.holders(key).iter().all(|(_, state)| *state == HolderState::Failed) {
         return Err(Attempted::Obsolete);
     }
     // After a failure, other nodes may do better.

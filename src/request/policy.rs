@@ -47,6 +47,10 @@ impl From<StalePolicy> for ServeStale {
     }
 }
 
+/// A request extension: its sender has no provider, so it cannot repeat a request for a repository after a miss.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FromObserver;
+
 /// What handles a request at the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {

@@ -92,8 +92,8 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
         routing.counts.fetched(source, context.progress_bytes(), result.is_err());
         shared.traffic.usage.meter(key).count_fetched(context.progress_bytes());
     }
-    // An update that finds everything here has not asked the origin.
-    if result.is_err() || context.changed() != Some(false) || matches!(part, KeyPart::Named(_)) {
+    // Wants that were all here say nothing about the origin.
+    if !matches!(part, KeyPart::Wants(_)) || context.changed() != Some(false) {
         routing.origins.record(key, result.as_ref().err());
     }
     let is_held =

@@ -37,7 +37,7 @@ use crate::{
     },
     provider::{self, Body, Scope, UpdateReason},
     request::{
-        ask_origin_here,
+        FromObserver, ask_origin_here,
         correct_claim::correct_claim,
         derived, export_batch, failover,
         fetch_missing::renew_here,
@@ -188,7 +188,7 @@ impl PeerService for PeerServer {
         &self,
         from: &NodeName,
         head: RequestHead,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Body>, Rejection> {
         let room = match head.purpose {
             Purpose::Message { .. } if self.0.context.handlers.is_service(&head.target) => &self.0.admission.services,
@@ -208,6 +208,9 @@ impl PeerService for PeerServer {
                 .status(denied.status())
                 .header(http::header::CONTENT_TYPE, "text/plain; charset=utf-8");
             return Ok(response.body(provider::full(format!("{denied}\n"))).expect("the header is valid"));
+        }
+        if self.0.lookup.view.load().member(from).is_none_or(|member| member.observer || member.has_no_data()) {
+            request.extensions_mut().insert(FromObserver);
         }
         let onward = head.purpose.onward().filter(|(to, _)| **to != self.0.context.name);
         let serve = |request| async {

@@ -252,6 +252,11 @@ impl Attempts {
         usable
     }
 
+    /// Records that a holder has gone to the origin for this request.
+    pub(crate) fn note_fetch(&mut self) {
+        self.has_ensured = true;
+    }
+
     /// Nodes that gave no answer in this round.
     pub(crate) fn unanswered(&self) -> &[NodeName] {
         &self.unanswered

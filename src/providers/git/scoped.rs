@@ -10,7 +10,9 @@ use super::{
     mirror::{maintenance::Cause, sync::Dating},
     path::{self, GitRequest},
     protocol::{
-        coverage, fetch::FetchRequest, ls_refs,
+        coverage,
+        fetch::FetchRequest,
+        ls_refs,
         object::ObjectId,
         packets::{Command, wants_in},
     },

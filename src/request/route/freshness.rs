@@ -18,7 +18,7 @@ use crate::{
     },
     request::{
         loop_check,
-        policy::{ServeStale, is_prefetch},
+        policy::{FromObserver, ServeStale, is_prefetch},
         revalidate::revalidate,
         scoped_update, stale_warning,
     },
@@ -126,6 +126,8 @@ impl Router {
         let is_early = scoped.is_some_and(|(scoped, body)| scoped.is_listing(&self.parts, body))
             && !headers.contains_key(AT_LEAST)
             && !is_prefetch(headers)
+            // A member that delegates reaches no holder, so it could not have one fetch its wants.
+            && (self.may_delegate || self.parts.extensions.get::<FromObserver>().is_some())
             && self.shared.lookup.view.load().all_support(Capability::EARLY_LISTINGS);
         if is_early { Awaits::Listing } else { Awaits::Copy }
     }

@@ -104,6 +104,7 @@ impl Router {
             if !matches!(step, Step::Try(_))
                 && let Some(served) = Box::pin(self.fetch_wants()).await?
             {
+                self.attempts.note_fetch();
                 return Ok(served);
             }
             let mut candidates = match step {

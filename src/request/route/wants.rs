@@ -1,4 +1,4 @@
-//! Sends a fetch that no holder of a repository can serve to the first of them, which gets what it wants from the origin.
+//! Sends a fetch that no holder of a repository can serve to the one that has listed it, or else to the first. That node gets what it wants from the origin.
 
 use http::{HeaderValue, Request};
 use tokio::time::timeout_at;
@@ -24,15 +24,20 @@ impl Router {
             self.wait_for_wants();
         }
         let holders = shared.lookup.holders_by_preference(&self.key);
-        let is_supported = shared.lookup.view.load().all_support(Capability::EARLY_LISTINGS);
-        let Some(node) = holders.first().filter(|_| is_supported).cloned() else { return Ok(None) };
+        if !shared.lookup.view.load().all_support(Capability::EARLY_LISTINGS) {
+            return Ok(None);
+        }
         loop_check::check(&shared, &self.key, &self.parts, || holders.clone()).await?;
+        let reachable = Vec::from_iter(holders.into_iter().filter(|node| !self.attempts.unanswered().contains(node)));
         // What the origin has listed is no new key, so it costs the client's quota nothing.
-        if let Some(served) = self.ask_holder(&node, LISTED).await? {
-            return Ok(Some(served));
+        for node in &reachable {
+            if let Some(served) = self.ask_holder(node, LISTED).await? {
+                return Ok(Some(served));
+            }
         }
         self.charge_client()?;
-        self.ask_holder(&node, "done").await
+        let Some(node) = reachable.first() else { return Ok(None) };
+        self.ask_holder(node, "done").await
     }
 
     async fn ask_holder(&mut self, node: &NodeName, validation: &'static str) -> Result<Option<Served>, RouteError> {

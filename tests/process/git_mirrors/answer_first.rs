@@ -1,5 +1,13 @@
 //! A client waits only for what it wants, and the mirror follows by itself.
 
+use std::sync::Arc;
+
+use datad_gossip::{
+    config::{NodeConfig, Profile},
+    gateway::Gateway,
+    providers::{Git, GitConfig},
+    testing,
+};
 use futures::future::join_all;
 
 use super::{relay::job, *};
@@ -11,7 +19,6 @@ impl Mirrored {
     /// Starts a cluster whose mirror has an old `gh-pages`. The origin holds back the large pack of the new one.
     async fn behind(nodes: usize, settings: &str) -> (Self, String) {
         let lab = Self::start(nodes, settings).await;
-        lab.at_origin(&["config", "uploadpack.allowFilter", "true"]).await;
         lab.push(PAGES).await;
         lab.cluster.nodes[0].ask(&["update", REPO, "--wait"]).await.unwrap();
         lab.push_files(PAGES, 1, 2 << 20).await;
@@ -136,7 +143,7 @@ async fn one_push_crosses_the_link_once() {
 
 #[tokio::test]
 async fn a_cold_workspace_and_large_files_need_neither_a_mirror_nor_a_slot() {
-    let lab = Mirrored::cold(2, "updaters = 1\n").await;
+    let lab = Mirrored::cold(2, "").await;
     let node = &lab.cluster.nodes[0];
     lab.upstream.commit_large(REPO, &[("large.bin", b"large")]).await;
     lab.upstream.let_through(usize::MAX);
@@ -147,7 +154,8 @@ async fn a_cold_workspace_and_large_files_need_neither_a_mirror_nor_a_slot() {
         work.git(&["-c", &format!("protocol.version={protocol}"), "fetch"]).await.unwrap();
         assert_eq!(work.git(&["rev-parse", "origin/main"]).await.unwrap(), pushed);
     }
-    for number in 0..8 {
+    // Their mirrors never finish, and take all slots of the origin.
+    for number in 0..10 {
         let name = format!("org/module-{number}");
         std::os::unix::fs::symlink(lab.upstream.bare(REPO), lab.upstream.bare(&name)).unwrap();
         let work = Checkout::clone_large(node.http, &format!("/{name}"), &["--depth=1"]).await.unwrap();
@@ -191,5 +199,29 @@ async fn a_pending_fetch_ends_with_a_forget_a_deny_rule_or_a_deletion() {
             node.ask(&[ending, &name]).await.unwrap();
         }
         eventually(ending, || async { pending_fetches(node).await == Some(0) }).await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_a_provider_gets_a_commit_that_was_just_listed() {
+    let upstream = Upstream::start().await;
+    upstream.create(REPO, &[("file", b"first")]).await;
+    let folder = tempfile::tempdir().unwrap();
+    let git = Arc::new(Git::open(GitConfig::new(upstream.git_template(), folder.path())).unwrap());
+    let config = NodeConfig { profile: Profile::local(), disk_high: 1.0, disk_low: 0.999, ..NodeConfig::default() };
+    let cluster = testing::Cluster::with_config(
+        2,
+        config,
+        move |number, node| if number == 0 { node.provider(git.clone()) } else { node },
+    );
+    let cluster = cluster.await.unwrap();
+    let client = cluster.client(1).with_key_of(|_| REPO.parse());
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let router = axum::Router::new().fallback_service(Gateway::builder(client).build().into_service());
+    tokio::spawn(axum::serve(listener, router).into_future());
+    for content in ["second", "third"] {
+        upstream.commit(REPO, &[("file", content.as_bytes())]).await;
+        assert_eq!(Checkout::clone(port, &format!("/{REPO}"), &[]).await.unwrap().read("file"), content);
     }
 }

@@ -121,6 +121,7 @@ async fn a_maximum_age_saves_checks_unless_the_client_demands_one() {
         assert!(!ls_remote(&url(node), 2).await.unwrap().contains(&id) && !with("max-age=0").await.contains(&id));
         assert_eq!(lab.upstream.advertised(REPO), requests);
         assert!(with("no-cache").await.contains(&id));
+        lab.until_mirrored().await;
 
         lab.upstream.commit("live/repo", &[("file", node.name.as_bytes())]).await;
         assert!(listing(node, "live/repo").await.text().contains(&lab.upstream.head("live/repo").await));
@@ -160,11 +161,12 @@ async fn the_timeout_covers_the_check_but_not_the_update() {
     let lab = Mirrored::start(3, "validation_timeout = '3s'").await;
     lab.upstream.commit(REPO, &[("file", &noise(50_000))]).await;
     lab.upstream.let_through(10_000);
-    let mut listings = Box::pin(join_all(lab.cluster.nodes.iter().map(|node| listing(node, REPO))));
-    assert!(tokio::time::timeout(Duration::from_secs(4), &mut listings).await.is_err(), "the pack is still held back");
+    let mut commits =
+        Box::pin(join_all(lab.cluster.nodes.iter().map(|node| get(node.http, "/org/repo/-/commit/main"))));
+    assert!(tokio::time::timeout(Duration::from_secs(4), &mut commits).await.is_err(), "the pack is still held back");
     lab.upstream.let_through(usize::MAX);
     let head = lab.upstream.head(REPO).await;
-    assert!(listings.await.iter().all(|response| response.text().contains(&head)));
+    assert!(commits.await.into_iter().all(|response| response.unwrap().text().contains(&head)));
 
     lab.cluster.until_converged().await;
     lab.upstream.set_delay(Duration::from_secs(600));

@@ -31,6 +31,7 @@ impl Mirrored {
     async fn start(nodes: usize, settings: &str) -> Self {
         let upstream = Upstream::start().await;
         upstream.create(REPO, &[("file", b"first")]).await;
+        git(&upstream.bare(REPO), ["config", "uploadpack.allowFilter", "true"]).await.unwrap();
         let forge = Forge::start(&upstream).await;
         let cluster = Cluster::start(nodes, &format!("{QUICK}{settings}"), &["--git", &forge.template()]).await;
         clone(&cluster.nodes[0], &[]).await;

@@ -82,7 +82,6 @@ async fn branches_that_git_cannot_store_are_skipped_without_a_new_clone() {
 async fn a_partial_clone_gets_all_blobs_of_a_deleted_branch() {
     let lab = Mirrored::start(1, "").await;
     lab.push_files("refs/heads/gone", 12, 10).await;
-    lab.at_origin(&["config", "uploadpack.allowFilter", "true"]).await;
     let work = Checkout::clone(lab.forge.port, &format!("/git/{REPO}.git"), &["--filter=blob:none"]).await.unwrap();
     lab.at_origin(&["update-ref", "-d", "refs/heads/gone"]).await;
     work.git(&["remote", "set-url", "origin", &url(&lab.cluster.nodes[0])]).await.unwrap();

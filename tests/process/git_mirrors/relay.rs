@@ -15,7 +15,8 @@ impl Mirrored {
         git(&upstream.bare(REPO), ["config", "uploadpack.allowFilter", "true"]).await.unwrap();
         upstream.let_through(100_000);
         let forge = Forge::start(&upstream).await;
-        let cluster = Cluster::start(nodes, &format!("{QUICK}{settings}"), &["--git", &forge.template()]).await;
+        // The forge would hold back the start of a pack as well.
+        let cluster = Cluster::start(nodes, &format!("{QUICK}{settings}"), &["--git", &upstream.git_template()]).await;
         Self { cluster, forge, upstream }
     }
 }
@@ -138,12 +139,14 @@ async fn a_repository_that_fits_on_no_node_is_downloaded_once_and_then_relayed()
     let nodes = &lab.cluster.nodes;
     lab.upstream.let_through(usize::MAX);
     assert_eq!(clone(&nodes[0], &[]).await.read("file"), "tip");
-    assert_eq!(lab.upstream.packs(REPO), 2, "one for the cluster, and one for the client");
+    eventually("its size is known", || async { nodes[0].doctor().await.contains("relayed") }).await;
+    let packs = lab.upstream.packs(REPO);
+    assert!(packs <= 2, "the client reads the cluster's pack, or gets another if that ends first");
     for node in nodes {
         let pushed = lab.push("refs/heads/main").await;
         assert_eq!(job(node, 2, "main").await.unwrap(), pushed);
     }
-    assert_eq!(lab.upstream.packs(REPO), 5);
+    assert_eq!(lab.upstream.packs(REPO), packs + 3);
     job(&nodes[1], 0, "main").await.unwrap();
     assert_eq!(get(nodes[2].http, &format!("/{REPO}/-/raw/main/file")).await.unwrap().text(), "tip");
     let report = nodes[0].doctor().await;
