@@ -7,7 +7,7 @@ use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
 
 use super::{
     freshness::is_upload_pack,
-    mirror::{maintenance::Cause, sync::Dating},
+    mirror::{commit::Dating, maintenance::Cause},
     path::{self, GitRequest},
     protocol::{
         coverage,

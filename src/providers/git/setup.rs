@@ -29,7 +29,7 @@ use super::{
     protocol::ref_filter::RefFilter,
     push::PushPolicy,
     resource::Caller,
-    serve::{backend::Backend, pack_cache::PackCache, relay::Relays},
+    serve::{backend::Backend, pack_cache::PackCache, relay_state::Relays},
 };
 use crate::{
     fs::{Durable, FileSystem, Os},

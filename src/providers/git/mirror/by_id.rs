@@ -10,7 +10,7 @@ use std::{
 
 use futures::future::try_join_all;
 
-use super::{obtain::Obtained, queries::Presence, store::Mirrors, sync::Dating, transfer::Transfer};
+use super::{commit::Dating, obtain::Obtained, queries::Presence, store::Mirrors, transfer::Transfer};
 use crate::{
     key::Key,
     provider::{UpdateContext, UpdateError},

@@ -3,6 +3,7 @@
 pub(super) mod activity;
 mod by_id;
 mod clone;
+pub(super) mod commit;
 mod copy_from_bundle;
 pub(super) mod findings;
 mod first_pack;

@@ -14,12 +14,7 @@ use http::StatusCode;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    findings::Listing,
-    store::Mirrors,
-    sync::{Dating, Locked},
-    transfer::Transfer,
-};
+use super::{commit::Dating, findings::Listing, store::Mirrors, transfer::Transfer};
 use crate::{
     key::Key,
     provider::{Scope, UpdateContext, UpdateError},
@@ -29,7 +24,7 @@ use crate::{
             bases::{OTHERS_MAX, bases},
             new_tips::{Likeness, NewTips},
             object::{Kind, ObjectId},
-            plan::{Broken, Plan},
+            plan::Broken,
             references::{Edits, References},
         },
     },
@@ -206,30 +201,6 @@ impl Mirrors {
         }
         let infos = self.objects.infos(&self.store.key_dir(key), &Vec::from_iter(ids)).await;
         infos.unwrap_or_default().into_iter().flatten().map(|info| (info.id, info.kind)).collect()
-    }
-
-    /// Applies all `edits` in one commit, and tells earlier listings about those that come from a listing. Returns whether there
-    /// were any.
-    pub(super) async fn commit_edits(
-        &self,
-        key: &Key,
-        locked: Locked,
-        edits: Vec<(Option<&Listing>, Edits)>,
-        dating: Dating,
-        context: &UpdateContext,
-    ) -> Result<(Locked, bool), UpdateError> {
-        let all = Edits::from_iter(edits.iter().flat_map(|(_, edits)| edits.clone()));
-        if all.is_empty() {
-            return Ok((locked, false));
-        }
-        let version = dating.after(locked.version, context);
-        let locked = self.commit(key, locked, Plan { edits: all, ..Plan::default() }, version).await?;
-        for (listing, edits) in edits {
-            if let Some(listing) = listing {
-                listing.turn.conclude_names(edits.into_keys().collect());
-            }
-        }
-        Ok((locked, true))
     }
 }
 

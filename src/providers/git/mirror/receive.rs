@@ -102,8 +102,14 @@ impl Transfer<'_> {
         }
     }
 
+    /// Returns whether the repository already has all that `ids` reach.
+    pub(super) async fn holds_all(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<bool, UpdateError> {
+        let _permit = self.mirrors.fetch_permits.acquire().await;
+        self.is_complete(&self.scratch(ids, bases).await?, ids, Completeness::Thin).await
+    }
+
     /// Returns whether `scratch` and its mirror have all that `ids` reach.
-    pub(super) async fn is_complete(
+    async fn is_complete(
         &self,
         scratch: &Scratch,
         ids: &[ObjectId],

@@ -10,9 +10,10 @@ use std::{
 };
 
 use super::{
+    commit::Dating,
     store::{Mirrors, path_text},
     sweep::sweep,
-    sync::{Dating, SyncError},
+    sync::SyncError,
 };
 use crate::{
     key::{Key, NodeName},

@@ -4,8 +4,9 @@ use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 
 use super::{
+    commit::Locked,
     store::Mirrors,
-    sync::{Locked, SyncError, check_format},
+    sync::{SyncError, check_format},
     transfer::{BATCH_IDS, Transfer},
 };
 use crate::providers::git::protocol::bases::OTHERS_MAX;

@@ -7,12 +7,10 @@
 //!
 //! The mirror gets exactly what was listed, and no lock is held during a download.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
-
-use tokio::sync::OwnedRwLockWriteGuard;
+use std::{collections::BTreeSet, path::Path};
 
 use super::{
-    activity::Activity,
+    commit::{Dating, Locked},
     findings::Listing,
     obtain::{join, listed_edits},
     ref_files,
@@ -20,40 +18,22 @@ use super::{
     transfer::Transfer,
 };
 use crate::{
-    fs::Durable,
     key::Key,
-    provider::{DataVersion, Scope, UpdateContext, UpdateError, Validation, tier::OriginCall},
-    providers::{
-        git::{
-            origin::{lister::Lister, template::Remote},
-            protocol::{
-                bases::bases,
-                new_tips::{Likeness, NewTips},
-                object::Format,
-                plan::{Broken, Overtaken, Plan},
-                references::References,
-            },
+    provider::{Scope, UpdateContext, UpdateError, Validation, tier::OriginCall},
+    providers::git::{
+        origin::{lister::Lister, template::Remote},
+        protocol::{
+            bases::bases,
+            new_tips::{Likeness, NewTips},
+            object::Format,
+            plan::{Broken, Overtaken, Plan},
+            references::References,
         },
-        versions::{announce_version, settle_version},
     },
 };
 
 /// How often the origin is listed for one update.
 const ROUNDS_MAX: usize = 5;
-
-/// The references of a mirror, which nobody else changes while this exists.
-pub(super) struct Locked {
-    pub(super) ours: References,
-    pub(super) version: DataVersion,
-    _guard: (OwnedRwLockWriteGuard<()>, Arc<Activity>),
-}
-
-impl Locked {
-    /// Unlocks the references.
-    pub(super) fn into_references(self) -> References {
-        self.ours
-    }
-}
 
 /// Why an existing mirror was not updated.
 #[derive(Debug, thiserror::Error)]
@@ -71,24 +51,6 @@ impl From<SyncError> for UpdateError {
             SyncError::OtherFormat => Self::Failed(error.to_string()),
             SyncError::Update(error) => error,
         }
-    }
-}
-
-/// How an update dates the version that it creates.
-#[derive(Clone, Copy)]
-pub(crate) enum Dating {
-    Now,
-    /// Just after the known versions, because a maximum age relies on the date, and other references get no fresher.
-    Minimal,
-}
-
-impl Dating {
-    pub(super) fn after(self, current: DataVersion, context: &UpdateContext) -> DataVersion {
-        let version = match self {
-            Self::Now => context.version([]),
-            Self::Minimal => context.earliest_version(),
-        };
-        if version.asked_at() > current.asked_at() { version } else { current.next() }
     }
 }
 
@@ -280,52 +242,6 @@ impl Mirrors {
         let lister =
             Lister { origin: &self.origin, remote, filter: &self.ref_filter.load_full(), scope, format, on_name };
         Ok(Listing::new(turn, Box::pin(lister.list()).await?))
-    }
-
-    /// Locks the references of `key`.
-    ///
-    /// # Errors
-    /// They are unreadable, or do not match their version.
-    pub(super) async fn lock(&self, key: &Key) -> Result<Locked, UpdateError> {
-        let activity = self.activities.of(key);
-        let guard = activity.references.clone().write_owned().await;
-        let (digest, ours) = self.load(key).await?;
-        let version = self.store.version(key, async { Ok(digest) }).await?.filter(|version| version.is_of(digest));
-        let version =
-            version.ok_or_else(|| UpdateError::Failed("the references do not match the stored version".to_owned()))?;
-        Ok(Locked { ours, version, _guard: (guard, activity) })
-    }
-
-    /// Durably applies `plan`, and records the result with the time of `version`. It completes even if the caller is cancelled.
-    pub(super) async fn commit(
-        &self,
-        key: &Key,
-        mut locked: Locked,
-        plan: Plan,
-        version: DataVersion,
-    ) -> Result<Locked, UpdateError> {
-        let key_dir = self.store.key_dir(key);
-        self.schedule_prune(&key_dir, &locked.ours, &plan.edits).await?;
-        let pack_cache = self.pack_cache.clone();
-        let commit = move |durable: &Durable| {
-            let new = plan.apply(&locked.ours);
-            let digest = new.digest();
-            locked.version = version.with_data(digest);
-            if plan.is_empty() {
-                ref_files::pack(durable, &key_dir, &new)?;
-            } else {
-                announce_version(durable, &key_dir, locked.version)?;
-                ref_files::write(durable, &key_dir, &locked.ours, &new)?;
-                // A request that races with this caches the new references under the old digest, which comes back if a push is undone.
-                pack_cache.forget_changed(&key_dir, &plan.edits);
-            }
-            settle_version(durable, &key_dir, locked.version)?;
-            locked.ours = new;
-            Ok((digest, locked))
-        };
-        let (digest, locked) = self.store.durable.run(commit).await?;
-        self.queries.keep_references(key, digest, &locked.ours);
-        Ok(locked)
     }
 }
 

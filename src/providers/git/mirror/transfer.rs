@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use super::{receive::Completeness, scratch::Scratch, store::Mirrors};
+use super::{scratch::Scratch, store::Mirrors};
 use crate::{
     key::{Key, NodeName},
     provider::{UpdateContext, UpdateError},
@@ -34,12 +34,6 @@ pub(super) struct Transfer<'a> {
 impl<'a> Transfer<'a> {
     pub(super) fn new(mirrors: &'a Mirrors, folder: &'a Path, remote: &'a Remote, context: &'a UpdateContext) -> Self {
         Self { mirrors, folder, remote, context, peer: None }
-    }
-
-    /// Returns whether the repository already has all that `ids` reach.
-    pub(super) async fn holds_all(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<bool, UpdateError> {
-        let _permit = self.mirrors.fetch_permits.acquire().await;
-        self.is_complete(&self.scratch(ids, bases).await?, ids, Completeness::Thin).await
     }
 
     /// Fetches `wants`, and bisects to find those that the remote cannot send. `suspects` were broken before.

@@ -5,5 +5,6 @@ pub(super) mod bundle;
 pub(super) mod early;
 pub(super) mod listed;
 pub(super) mod pack_cache;
-pub(super) mod relay;
+mod relay;
+pub(super) mod relay_state;
 pub(super) mod stale;

@@ -12,20 +12,16 @@
 //!
 //! Each response names what it has shown in an [`Unstored`], which the node then fetches.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response, request::Parts};
-use tokio::time::Instant;
 
 use super::{
     listed::{Listing, advertised},
     pack_cache::CacheKey,
+    relay_state::Advertised,
 };
 use crate::{
     key::Key,
@@ -37,7 +33,6 @@ use crate::{
     providers::{
         git::{
             browse::Route,
-            mirror::activity::lock,
             origin::{lister::Lister, template::Remote},
             path::{self, GitRequest},
             protocol::{
@@ -54,39 +49,19 @@ use crate::{
         key_store::KEY_FILE,
         programs::Priority,
     },
-    util::{body::buffer_prefix, single_flight::SingleFlight, ttl_map::TtlMap},
+    util::body::buffer_prefix,
 };
 
 /// The limit for a request that is passed through: a million wanted objects.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// A directory or an archive first waits this long, within which a small mirror is ready.
 const SNAPSHOT_DELAY: Duration = Duration::from_secs(1);
-/// How many repositories' capabilities are cached, and for how long.
-const CAPABILITIES_MAX: usize = 4_096;
-const CAPABILITIES_TTL: Duration = Duration::from_secs(60);
 /// The wants of one fetch that the mirror fetches by id. A longer list has listed tips, or blobs that those reach.
 const PARTS_MAX: usize = 16;
 
 /// `None` if only a mirror can respond.
 type Relayed = Result<Option<Response<Body>>, UpdateError>;
 type Gate = Option<Arc<dyn OriginGate>>;
-/// `None` unless the origin is a smart HTTP server.
-type Advertised = Option<Capabilities>;
-
-/// What the relays of one node share.
-pub(crate) struct Relays {
-    capabilities: Mutex<TtlMap<(Key, Protocol), Advertised, Instant>>,
-    handshakes: SingleFlight<(Key, Protocol), Result<Advertised, UpdateError>>,
-    listings: SingleFlight<(Key, Scope), Result<References, UpdateError>>,
-}
-
-impl Default for Relays {
-    fn default() -> Self {
-        let (handshakes, listings) = Default::default();
-        Self { capabilities: TtlMap::new(CAPABILITIES_MAX).into(), handshakes, listings }
-    }
-}
-
 /// The state of the repository at this node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mirror {
@@ -208,7 +183,7 @@ impl Relay<'_> {
         }
         let scope = listing.scope();
         let references = self.list(&scope).await?;
-        let origin = self.cached(Protocol::V0).flatten();
+        let origin = self.git.relays.cached(self.key, Protocol::V0).flatten();
         // Only git can list an unborn HEAD, or where a shallow history ends.
         let is_unborn = references.head.is_none() && self.mirror != Mirror::WithoutSpace;
         if is_unborn || is_advertisement && origin.as_ref().is_none_or(|origin| origin.is_shallow) {
@@ -330,24 +305,15 @@ impl Relay<'_> {
         if !self.remote.scheme.is_http() {
             return Ok(None);
         }
-        if let Some(cached) = self.cached(protocol) {
+        if let Some(cached) = self.git.relays.cached(self.key, protocol) {
             return Ok(cached);
         }
         let ask = async {
             let advertised = self.gated(Cost::Check, self.git.origin.capabilities(&self.remote, protocol)).await?;
-            self.cache(protocol, advertised.clone());
+            self.git.relays.cache(self.key, protocol, advertised.clone());
             Ok(advertised)
         };
         self.git.relays.handshakes.join_running(&(self.key.clone(), protocol), Box::pin(ask)).await
-    }
-
-    fn cached(&self, protocol: Protocol) -> Option<Advertised> {
-        lock(&self.git.relays.capabilities).get(&(self.key.clone(), protocol), Instant::now()).cloned()
-    }
-
-    fn cache(&self, protocol: Protocol, advertised: Advertised) {
-        let subject = (self.key.clone(), protocol);
-        lock(&self.git.relays.capabilities).insert(subject, advertised, Instant::now(), CAPABILITIES_TTL);
     }
 
     /// Returns a listing that started after this call, because an earlier one could hide a push.
@@ -362,7 +328,7 @@ impl Relay<'_> {
         if scope.is_all() && self.remote.scheme.is_http() {
             let listed = self.gated(Cost::Check, lister.with_capabilities()).await?;
             let (references, advertised) = listed.unzip();
-            self.cache(Protocol::V0, advertised);
+            self.git.relays.cache(self.key, Protocol::V0, advertised);
             if let Some(references) = references {
                 return Ok(references);
             }
@@ -371,7 +337,8 @@ impl Relay<'_> {
     }
 
     fn lister<'a>(&'a self, scope: &'a Scope, filter: &'a RefFilter) -> Lister<'a> {
-        let format = self.cached(Protocol::V2).flatten().map_or(Format::Sha1, |origin| origin.format());
+        let format =
+            self.git.relays.cached(self.key, Protocol::V2).flatten().map_or(Format::Sha1, |origin| origin.format());
         Lister { origin: &self.git.origin, remote: &self.remote, filter, scope, format, on_name: &|_| {} }
     }
 
