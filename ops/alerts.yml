@@ -180,3 +180,59 @@ groups:
         annotations:
           summary: "the {{ $labels.actor }} of {{ $labels.instance }} crashed and was restarted"
           action: "Report a bug and attach the node's log. After six failures in a minute the node exits."
+
+      - alert: DatadStoreFailing
+        expr: datad_actor_store_failing > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the store of the actor type {{ $labels.type }}"
+          action: "`datad-gossip doctor` shows the error. Other nodes host the type if they can."
+
+      - alert: DatadLoaderFails
+        expr: |
+          rate(datad_typed_cache_load_errors_total[5m]) > 0.5 * rate(datad_typed_cache_loads_total[5m])
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "most loads of the cache {{ $labels.cache }} fail at {{ $labels.instance }}"
+          action: "`datad-gossip doctor` with the admin token shows the latest key and its error."
+
+      - alert: DatadHandlerBlocked
+        expr: datad_actor_oldest_handler_seconds > 5
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "a handler of the actor type {{ $labels.type }} is blocked at {{ $labels.instance }}"
+          action: "`datad-gossip doctor` with the admin token names the actor. Check the service that it calls."
+
+      - alert: DatadMessageStuck
+        expr: datad_actor_stuck_messages > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "a message to an actor of the type {{ $labels.type }} keeps failing at {{ $labels.instance }}"
+          action: "`datad-gossip actors {{ $labels.type }} --pending` shows its error. Fix the cause, or discard the message."
+
+      - alert: DatadMessagesLate
+        expr: datad_actor_oldest_due_seconds > 10
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "messages or timers of the actor type {{ $labels.type }} are late at {{ $labels.instance }}"
+          action: "`datad-gossip doctor` shows whether a handler is blocked, fails, or is overloaded."
+
+      - alert: DatadActorOverloaded
+        expr: datad_actor_longest_queue >= 100
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "at least 100 calls and messages wait for one actor of the type {{ $labels.type }} at {{ $labels.instance }}"
+          action: "`datad-gossip actors` with the admin token names it. Spread its work over more ids, or make its handler faster."
+
+      - alert: DatadActorStateLost
+        expr: increase(datad_actor_losses_total[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "actors of the type {{ $labels.type }} have lost their state, according to {{ $labels.instance }}"
+          action: "`datad-gossip doctor` and the node's log have the reason."

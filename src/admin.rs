@@ -3,6 +3,7 @@
 //! [`api`](crate::api) has their JSON forms.
 
 pub use crate::{
+    app::inspect::{ActorInfo, Actors, StoredState},
     client::{
         Condition, DrainError, ForecastError, Holding, KeyEntry, Location, MemberStatus, RemovedMember, RunningUpdate,
         Shortage, Status,

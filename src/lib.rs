@@ -107,11 +107,12 @@
 //! | feature | default | enables |
 //! | --- | --- | --- |
 //! | `gateway` | yes | the HTTP server |
-//! | `metrics` | yes | Prometheus metrics at `/-/metrics` |
+//! | `metrics` | yes | Prometheus metrics, at `/-/metrics` and from `Client::metrics` |
 //! | `git` | yes | the provider for git repositories |
 //! | `files` | yes | the providers for directories, web servers, object stores and package mirrors |
 //! | `exec` | yes | the provider that runs an external program |
 //! | `cli` | yes | the `datad-gossip` program, which also needs `exec`, `files`, `gateway` and `git` |
+//! | `traces` | no | traces that continue across nodes, with your own `tracing-opentelemetry` layer |
 //! | `otlp` | no | export of OpenTelemetry traces by the program |
 //! | `postgres` | no | the store of [durable actors](durable_actors) in PostgreSQL |
 //! | `sqlite` | no | their store in a SQLite file, for one machine |
@@ -227,3 +228,7 @@ struct Readme;
 #[cfg(all(doctest, feature = "sqlite"))]
 #[doc = include_str!("../docs/messages.md")]
 struct MessagesGuide;
+
+#[cfg(all(doctest, feature = "metrics"))]
+#[doc = include_str!("../docs/observing.md")]
+struct ObservingGuide;

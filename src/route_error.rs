@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use crate::key::{Key, NodeName};
+use crate::{
+    key::{Key, NodeName},
+    syntax::printable::printable,
+};
 
 /// A failed attempt at one node.
 #[derive(Debug, Clone)]
@@ -18,11 +21,13 @@ pub struct Attempt {
     /// Why it gave no response.
     pub error: AttemptError,
     pub(crate) kind: FailureKind,
+    /// The type of the actor that was called, if the key is that of one.
+    pub(crate) actor: Option<&'static str>,
 }
 
 impl Attempt {
     pub(crate) fn new(node: NodeName, error: AttemptError) -> Self {
-        Self { node, error, kind: FailureKind::Other }
+        Self { node, error, kind: FailureKind::Other, actor: None }
     }
 }
 
@@ -127,7 +132,7 @@ pub enum RouteError {
         reason: String,
     },
     /// All attempts failed. A retry may help.
-    #[error("{key} is unavailable: {}", list(attempts))]
+    #[error("{} is unavailable: {}", subject(key, attempts), list(attempts))]
     Failed {
         /// The key.
         key: Key,
@@ -176,7 +181,7 @@ impl RouteError {
     /// Reports a request that `node` itself has sent to its origin.
     pub(crate) fn origin_loop(key: Key, node: NodeName) -> Self {
         let error = AttemptError::FetchFailed(ORIGIN_LOOP.to_owned());
-        let attempts = vec![Attempt { node, error, kind: FailureKind::Loop }];
+        let attempts = vec![Attempt { kind: FailureKind::Loop, ..Attempt::new(node, error) }];
         Self::Failed { key, retry_after: retry_after(&attempts), attempts }
     }
 
@@ -207,6 +212,13 @@ impl RouteError {
 fn are_overloaded(attempts: &[Attempt]) -> bool {
     let overloaded = |attempt: &Attempt| matches!(attempt.error, AttemptError::Overloaded | AttemptError::Later { .. });
     !attempts.is_empty() && attempts.iter().all(overloaded)
+}
+
+fn subject(key: &Key, attempts: &[Attempt]) -> String {
+    match attempts.iter().find_map(|attempt| attempt.actor) {
+        Some(actor) => format!("the actor {actor} {}", printable(&key.unescape())),
+        None => key.to_string(),
+    }
 }
 
 fn list(attempts: &[Attempt]) -> String {

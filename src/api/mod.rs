@@ -15,11 +15,14 @@
 //! | `keys` | `/-/locate`, `/-/history`, `/-/pins`, `/-/deny`, `/-/update`, `/-/webhook` |
 //! | `mirrors`, `client_settings` | `/-/mirrors` |
 //! | `usage`, `space` | `/-/usage`, `/-/space` |
+//! | `app`, `actors` | `/-/app`, `/-/actors` |
 //! | `plan` | `/-/plan` |
 //! | `recording` | `/-/requests`, and the file that `record` makes of it |
 //!
 //! The `schema` module adds the constraints that `/-/openapi.json` cannot derive.
 
+mod actors;
+mod app;
 mod client_settings;
 mod keys;
 mod members;
@@ -36,9 +39,13 @@ mod usage;
 
 use std::borrow::Cow;
 
+#[cfg(feature = "gateway")]
+pub(crate) use self::actors::parse_cursor;
 #[cfg(any(feature = "metrics", test))]
 pub(crate) use self::members::state_name;
 pub use self::{
+    actors::{Actor, ActorIds, ActorMessage, ActorMessages, ActorState, Discarded},
+    app::{ActorError, ActorFigures, ActorQueue, ActorSummary, App, CacheFigures, CacheSummary, DurableFigures},
     keys::{
         Children, Covered, Data, DenyRule, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin,
         PlannedAction, RingStep, Started, Unanswered, Unconfirmed, UpdateResult, UpdatedKey, UpdatedKeys,
@@ -57,7 +64,10 @@ pub use self::{
 pub use crate::provider::problem::{Attempt, Problem};
 // Shared with the command line; not part of the API.
 #[doc(hidden)]
-pub use crate::util::plural::counted;
+pub use crate::{
+    syntax::printable::{printable, shortened},
+    util::plural::counted,
+};
 
 /// Text that is usually known at compile time.
 pub type Text = Cow<'static, str>;

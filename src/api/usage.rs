@@ -75,7 +75,7 @@ impl SourceUsage {
     }
 }
 
-/// The time to the response headers, estimated from a histogram.
+/// The time to the response headers or to a reply, estimated from a histogram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -87,7 +87,7 @@ pub struct Latency {
 }
 
 impl Latency {
-    fn of(latencies: &Latencies) -> Option<Self> {
+    pub(super) fn of(latencies: &Latencies) -> Option<Self> {
         Some(Self { p50_us: latencies.quantile_us(0.5)?, p99_us: latencies.quantile_us(0.99)? })
     }
 }

@@ -7,11 +7,13 @@
 //! | `key_actors` | actors with their state in memory |
 //! | `durable_actors` | actors with their state in a database |
 //! | `cache` | the typed cache |
+//! | `inspect` | what operators see of all these |
 //!
 //! Each imports only those above it. `encoding` imports nothing of the node, because providers use it for their messages.
 
 pub(crate) mod cache;
 pub mod durable_actors;
 pub(crate) mod encoding;
+pub(crate) mod inspect;
 pub(crate) mod key_actors;
 pub(crate) mod services;

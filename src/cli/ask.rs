@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use clap::Args;
-use datad_gossip::key::Key;
+use datad_gossip::{api::printable, key::Key};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ pub(super) fn print<T: DeserializeOwned>(
     shown: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
     if json {
-        return Ok(output::line(&document.to_string())?);
+        return Ok(output::line(&printable(&document.to_string()))?);
     }
     Ok(output::line(&shown(&typed(document)?))?)
 }

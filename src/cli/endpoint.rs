@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::{
     admin::ShortPath,
-    clusters,
+    clusters, output,
     provider::without_user,
     running::{self, Running},
     secret,
@@ -182,6 +182,13 @@ impl Endpoint {
             |node: &Connection| node.request(Method::GET, &format!("-/{path}"), query).timeout(RESPONSE_TIMEOUT);
         let (node, response) = self.query(request).await?;
         node.json(response).await
+    }
+
+    /// Warns if the token cannot be read. A query that anyone may make then succeeds, but lacks what only the admin may see.
+    pub(super) fn check_token(&self) {
+        if let Some(Err(error)) = self.token_file().map(|file| secret::read_token(file)) {
+            output::stderr_line(&format!("warning: continuing without the token: {error:#}"));
+        }
     }
 
     /// Returns the address at which the node is reached, without a final slash.

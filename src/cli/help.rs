@@ -6,7 +6,7 @@ use wildmatch::WildMatch;
 /// Commands that are not listed here come last.
 const COMMANDS: [(&str, &str); 4] = [
     ("Set up and run", "dev serve check keygen token setup"),
-    ("Inspect a cluster", "status top members keys du locate watch history doctor"),
+    ("Inspect a cluster", "status top members keys actors du locate watch history doctor"),
     ("Manage data", "prefetch update pin unpin pins forget deny export import"),
     ("Manage nodes", "plan drain wait migrate"),
 ];

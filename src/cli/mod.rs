@@ -10,6 +10,7 @@
 //! | `lifeline` | supervises a subprocess so that it cannot outlive the node |
 //! | `endpoint`, `stream`, `clusters`, `ask`, `table`, `progress` | the admin API client, and output formatting |
 //! | `status`, `top`, `events`, `wait`, `members`, `keys`, `du`, `locate`, `update`, `intents`, `deny`, `plan`, `drain` | admin commands |
+//! | `actors`, `app_tables` | an embedding application's caches and actors |
 //! | `mirror_options`, `client_setup` | package mirrors, and the configuration of their clients |
 //! | `prefetch`, `input` | warms the cache from a list; file arguments |
 //! | `record` | records a workload for the simulator |
@@ -19,7 +20,9 @@
 //! | `migrate` | migration from etcd to gossip |
 //! | `failure`, `log`, `traces`, `signals`, `output`, `limits`, `watchdog` | process-wide concerns |
 
+mod actors;
 mod admin;
+mod app_tables;
 mod ask;
 mod auth;
 mod block_options;
@@ -148,6 +151,8 @@ enum Command {
     Members(members::Members),
     /// Lists the known keys
     Keys(keys::Keys),
+    /// Shows an application's caches and actors, or one actor's state
+    Actors(actors::Actors),
     /// Shows the used space by source and package
     Du(du::Du),
     /// Shows which nodes hold a key and which ones should
@@ -320,6 +325,7 @@ async fn dispatch(
         Command::Top(top) => top::top(&top).await,
         Command::Members(members) => members::members(&members).await,
         Command::Keys(keys) => keys::keys(&keys).await,
+        Command::Actors(actors) => actors::actors(&actors).await,
         Command::Du(du) => du::du(&du).await,
         Command::Deny(deny) => deny::deny(&deny).await,
         Command::Locate(locate) => locate::locate(&locate).await,

@@ -5,10 +5,11 @@ mod usage;
 use std::time::Duration;
 
 use datad_gossip::api::{
-    Avoided, Clock, Disk, Draining, Lane, RunningUpdate, Seed, Setting, Shortage, Status, counted,
+    App, Avoided, Clock, Disk, Draining, Lane, RunningUpdate, Seed, Setting, Shortage, Status, counted,
 };
 
 use super::{
+    app_tables::{self, Rows},
     ask::{Ask, print, typed},
     failure::Failure,
     table::{Table, bytes_text, yes_no},
@@ -18,6 +19,10 @@ use super::{
 pub(super) const CHECK: &[(&str, &str)] = &[("check", "true")];
 /// Maximum number of running updates to show.
 const UPDATES_SHOWN: usize = 5;
+/// With more members, caches and actors have no row for each.
+const NODES_SHOWN: usize = 10;
+/// The rows that do not apply to a cluster with only caches and actors.
+const ABOUT_KEYS: [&str; 5] = ["keys", "under replicated", "hot", "fetching", "repairs"];
 
 /// Formats how long a key has been under-replicated.
 pub(super) fn age(shortage: &Shortage) -> String {
@@ -109,12 +114,19 @@ fn seed_lines(seeds: &[Seed]) -> Vec<(&'static str, String)> {
 }
 
 pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
-    let (document, usage) = tokio::join!(ask.endpoint.get("status", CHECK), ask.endpoint.get("usage", &[]));
+    let endpoint = &ask.endpoint;
+    let (document, usage, app) =
+        tokio::join!(endpoint.get("status", CHECK), endpoint.get("usage", &[]), endpoint.get("app", &[]));
     let mut document = document?;
-    // The status is useful without the usage, which older releases lack.
-    if let (Some(fields), Ok(usage)) = (document.as_object_mut(), &usage) {
-        fields.insert("usage".to_owned(), usage.clone());
+    endpoint.check_token();
+    // The status is useful without these, which older releases lack.
+    for (name, part) in [("usage", &usage), ("app", &app)] {
+        if let (Some(fields), Ok(part)) = (document.as_object_mut(), part) {
+            fields.insert(name.to_owned(), part.clone());
+        }
     }
+    let app: Option<App> = app.and_then(typed).ok();
+    let has_keys = app.as_ref().is_none_or(|app| app.has_keys);
     let last_hour = match usage.and_then(typed) {
         Ok(usage) => usage::text(&usage),
         Err(error) => format!("no figures for the last hour: {error:#}"),
@@ -130,6 +142,7 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
             ("repairs", format!("{} running, {} waiting", status.repairs_running, status.repairs_waiting)),
             ("converged", yes_no(status.converged)),
         ];
+        pairs.retain(|(name, _)| has_keys || !ABOUT_KEYS.contains(name));
         pairs.extend(status.lanes.iter().filter(|lane| lane.started > 0).map(|lane| ("lane", lane_text(lane))));
         pairs.extend(status.updates.iter().take(UPDATES_SHOWN).map(|update| ("fetches", update_text(update))));
         pairs.extend(status.draining.as_ref().map(|draining| ("draining", draining_text(draining))));
@@ -165,6 +178,15 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         pairs.extend(status.trouble.clone().map(|trouble| ("trouble", trouble)));
         let findings = status.findings.iter().flatten();
         pairs.extend(findings.map(|one| (if one.is_problem() { "problem" } else { "note" }, one.message.clone())));
-        format!("{}\n\n{last_hour}", Table::of_pairs(pairs).text())
+        let mut parts = vec![Table::of_pairs(pairs).text()];
+        parts.extend(has_keys.then(|| last_hour.clone()));
+        parts.extend(app.as_ref().and_then(|app| app_text(app, status.members)));
+        parts.join("\n\n")
     })
+}
+
+fn app_text(app: &App, members: usize) -> Option<String> {
+    let rows = if members > NODES_SHOWN { Rows::Totals } else { Rows::ByNode };
+    let text = Some(app_tables::text(app, rows)).filter(|text| !text.is_empty())?;
+    Some(if rows == Rows::Totals { text + "\n\n`datad-gossip actors` shows each node" } else { text })
 }

@@ -59,6 +59,12 @@ pub(crate) fn bytes_text(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
+/// Formats the share of hits. It rounds down, so that 100 % means no miss.
+pub(crate) fn hit_ratio(hits: u64, misses: u64) -> String {
+    let permille = hits.saturating_mul(1_000).checked_div(hits.saturating_add(misses));
+    permille.map_or_else(|| "-".to_owned(), |permille| format!("{} %", permille as f64 / 10.0))
+}
+
 /// Formats a boolean as `yes` or `no`.
 pub(crate) fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()

@@ -13,7 +13,7 @@ use std::{
 use clap::Args;
 use datad_gossip::{
     Event,
-    api::{Finding, Member, Status, Usage},
+    api::{App, Finding, Member, Status, Usage},
 };
 use futures::StreamExt;
 use ratatui::{
@@ -28,6 +28,7 @@ use ratatui::{
 use tokio::time::{Instant, interval, sleep};
 
 use super::{
+    app_tables::{self, Rows},
     ask::typed,
     endpoint::Endpoint,
     events::{follow, line},
@@ -42,6 +43,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to fetch traffic and findings, for which the node asks all members.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
 const FINDINGS_SHOWN: usize = 4;
+/// The lines that the frame of a panel takes.
+const BORDERS: u16 = 2;
 /// How often to redraw.
 const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// How far back the events go.
@@ -65,6 +68,11 @@ struct Snapshot {
     events: VecDeque<Event>,
     traffic: Option<String>,
     findings: Vec<Finding>,
+    app: Option<App>,
+    /// Whether the user has asked for the other rows of caches and actors than those that fit.
+    has_switched_rows: bool,
+    /// The lines by which those tables are scrolled.
+    scroll: u16,
     trouble: Option<String>,
 }
 
@@ -74,6 +82,31 @@ impl Snapshot {
         let before = self.events.iter().take_while(|known| known.at_ms > event.at_ms).count();
         self.events.insert(before, event);
         self.events.truncate(EVENTS_KEPT);
+    }
+
+    fn has_keys(&self) -> bool {
+        self.app.as_ref().is_none_or(|app| app.has_keys)
+    }
+
+    /// Returns the tables of caches and actors: by node if that fits into `height`, unless the user has switched.
+    fn app_text(&self, height: u16) -> String {
+        let Some(app) = &self.app else { return String::new() };
+        let by_node = app_tables::text(app, Rows::ByNode);
+        let fits = by_node.lines().count() <= height.into();
+        if fits == self.has_switched_rows { app_tables::text(app, Rows::Totals) } else { by_node }
+    }
+
+    fn press(&mut self, key: KeyCode) {
+        let lines = self.app.as_ref().map_or(0, |app| app_tables::text(app, Rows::ByNode).lines().count());
+        match key {
+            KeyCode::Char('n') => {
+                self.has_switched_rows = !self.has_switched_rows;
+                self.scroll = 0;
+            }
+            KeyCode::Down if usize::from(self.scroll) < lines => self.scroll = self.scroll.saturating_add(1),
+            KeyCode::Up => self.scroll = self.scroll.saturating_sub(1),
+            _ => {}
+        }
     }
 
     fn update(&mut self, result: anyhow::Result<(Status, Vec<Member>)>) {
@@ -93,12 +126,16 @@ async fn ask(endpoint: &Endpoint) -> anyhow::Result<(Status, Vec<Member>)> {
     Ok((status, typed(endpoint.get("members", &[]).await?)?))
 }
 
-/// Keeps traffic and findings current. The status request reports connection errors.
+/// Keeps traffic, findings, caches and actors current. The status request reports connection errors.
 async fn survey(endpoint: &Endpoint, snapshot: &RefCell<Snapshot>) {
     let mut last: Option<(Usage, Instant)> = None;
     loop {
         let now = Instant::now();
-        let (usage, status) = tokio::join!(endpoint.get("usage", &[]), endpoint.get("status", CHECK));
+        let (usage, status, app) =
+            tokio::join!(endpoint.get("usage", &[]), endpoint.get("status", CHECK), endpoint.get("app", &[]));
+        if let Ok(app) = app.and_then(typed) {
+            snapshot.borrow_mut().app = Some(app);
+        }
         let usage: Option<Usage> = usage.ok().and_then(|json| typed(json).ok());
         let status: Option<Status> = status.ok().and_then(|json| typed(json).ok());
         snapshot.borrow_mut().findings = status.and_then(|status| status.findings).unwrap_or_default();
@@ -114,7 +151,8 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
         return Err(Failure::Usage("`top` needs a terminal; in scripts, use `status --json` or `watch --json`".into()));
     }
     let (status, members) = ask(&top.endpoint).await?;
-    let snapshot = RefCell::new(Snapshot { status: Some(status), members, ..Snapshot::default() });
+    let app = top.endpoint.get("app", &[]).await.and_then(typed).ok();
+    let snapshot = RefCell::new(Snapshot { status: Some(status), members, app, ..Snapshot::default() });
     let mut following = pin!(follow(&top.endpoint, "", EVENT_HISTORY, |item| {
         // The next status request reports connection errors.
         if let Ok((_, event)) = item {
@@ -143,6 +181,7 @@ pub(super) async fn top(top: &Top) -> Result<(), Failure> {
             }
             input = keys.next() => match input {
                 Some(Ok(Input::Key(key))) if is_quit(&key) => break Ok(()),
+                Some(Ok(Input::Key(key))) if key.is_press() => snapshot.borrow_mut().press(key.code),
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => break Ok(()),
             },
@@ -163,35 +202,63 @@ fn is_quit(key: &KeyEvent) -> bool {
 fn draw(frame: &mut Frame<'_>, snapshot: &Snapshot) {
     let summary = Paragraph::new(summary(snapshot)).wrap(Wrap { trim: true });
     let lines = height(&summary, frame.area());
-    let rows = snapshot.members.len() as u16;
-    let parts = [Constraint::Length(lines), Constraint::Max(rows + 3), Constraint::Min(3), Constraint::Length(1)];
-    let [top, members, events, bottom] = Layout::vertical(parts).areas(frame.area());
+    let [top, body, bottom] =
+        Layout::vertical([Constraint::Length(lines), Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
     frame.render_widget(summary, top);
 
-    let header = Row::new(["NAME", "STATE", "KEYS", "ACCEPTING", "VERSION", "ADDRESS"]);
-    let row = |member: &Member| {
-        let row = Row::new([
-            with_zone(member.name.as_str(), member.zone.as_ref()),
-            member.state.to_string(),
-            member.keys.to_string(),
-            yes_no(member.accepting),
-            member.version.clone().unwrap_or_default(),
-            member.address.to_string(),
-        ]);
-        if &*member.state == "serving" { row } else { row.style(Color::Yellow) }
-    };
-    let widths = [Constraint::Fill(2), Constraint::Max(10), Constraint::Max(10), Constraint::Max(10)]
-        .into_iter()
-        .chain([Constraint::Max(10), Constraint::Fill(2)]);
-    let table = Table::new(snapshot.members.iter().map(row), widths).header(header.style(Modifier::DIM));
-    frame.render_widget(table.block(Block::bordered().title("Members")), members);
+    let members_height = snapshot.members.len() as u16 + 3;
+    let room = body.height.saturating_sub(members_height.min(body.height / 3) + BORDERS);
+    let tables = snapshot.app_text(room);
+    let length = u16::try_from(tables.lines().count()).unwrap_or(u16::MAX);
+    let app_height = if length == 0 { 0 } else { length.min(room) + BORDERS };
+    let [app, rest] = Layout::vertical([Constraint::Length(app_height), Constraint::Fill(1)]).areas(body);
+    let scroll = snapshot.scroll.min(length.saturating_sub(room));
+    let block = Block::bordered().title("Caches and actors");
+    frame.render_widget(Paragraph::new(tables).scroll((scroll, 0)).block(block), app);
+
+    let events_height = if length == 0 { 3 } else { 0 };
+    let [members, events] =
+        Layout::vertical([Constraint::Max(members_height), Constraint::Min(events_height)]).areas(rest);
+    draw_members(frame, snapshot, members);
 
     let lines: Vec<Line<'_>> = snapshot.events.iter().map(|event| Line::from(visible(&line(event)))).collect();
     frame.render_widget(
         Paragraph::new(lines).wrap(Wrap { trim: true }).block(Block::bordered().title("Events")),
         events,
     );
-    frame.render_widget(Line::from("q: quit").style(Modifier::DIM), bottom);
+    let keys = if length == 0 { "q: quit" } else { "q: quit   n: totals or each node   up, down: scroll" };
+    frame.render_widget(Line::from(keys).style(Modifier::DIM), bottom);
+}
+
+fn draw_members(frame: &mut Frame<'_>, snapshot: &Snapshot, area: Rect) {
+    let header = Row::new(columns(snapshot, ["NAME", "STATE", "KEYS", "ACCEPTING", "VERSION", "ADDRESS"]));
+    let row = |member: &Member| {
+        let row = Row::new(columns(
+            snapshot,
+            [
+                with_zone(member.name.as_str(), member.zone.as_ref()),
+                member.state.to_string(),
+                member.keys.to_string(),
+                yes_no(member.accepting),
+                member.version.clone().unwrap_or_default(),
+                member.address.to_string(),
+            ],
+        ));
+        if &*member.state == "serving" { row } else { row.style(Color::Yellow) }
+    };
+    let narrow = Constraint::Max(10);
+    let widths = columns(snapshot, [Constraint::Fill(2), narrow, narrow, narrow, narrow, Constraint::Fill(2)]);
+    let table = Table::new(snapshot.members.iter().map(row), widths).header(header.style(Modifier::DIM));
+    frame.render_widget(table.block(Block::bordered().title("Members")), area);
+}
+
+/// Returns the cells of a member's row that apply.
+fn columns<T>(snapshot: &Snapshot, [name, state, keys, accepting, version, address]: [T; 6]) -> Vec<T> {
+    if snapshot.has_keys() {
+        vec![name, state, keys, accepting, version, address]
+    } else {
+        vec![name, state, version, address]
+    }
 }
 
 /// Measures a wrapped paragraph by rendering it, because `Paragraph::line_count` is unstable.
@@ -212,11 +279,14 @@ fn summary(snapshot: &Snapshot) -> Vec<Line<'static>> {
             true if dead.is_empty() && !snapshot.findings.iter().any(Finding::is_problem) => "converged",
             true => "needs attention",
         };
-        lines.push(Line::from(format!(
-            "{}: members {}, keys {}, under-replicated {}, fetching {}; {state}",
-            status.node, status.members, status.keys, status.under_replicated, status.fetching
-        )));
-        lines.extend(snapshot.traffic.clone().map(Line::from));
+        let Status { node, members, keys, under_replicated, fetching, .. } = status;
+        if snapshot.has_keys() {
+            let keys = format!("keys {keys}, under-replicated {under_replicated}, fetching {fetching}");
+            lines.push(Line::from(format!("{node}: members {members}, {keys}; {state}")));
+            lines.extend(snapshot.traffic.clone().map(Line::from));
+        } else {
+            lines.push(Line::from(format!("{node}: members {members}; {state}")));
+        }
         let disk = status.disk.as_ref();
         lines.extend(disk.map(|disk| {
             Line::from(format!("disk of {}: {} of {} used", status.node, bytes_text(disk.used), bytes_text(disk.total)))
@@ -296,6 +366,28 @@ mod tests {
         let order =
             [at("NAME"), at("serving"), at("dead  "), at("was\u{fffd}[31m copied"), at("n2 is dead"), at("q: quit")];
         assert!(order.is_sorted(), "{screen}");
+    }
+
+    #[test]
+    fn caches_replace_the_figures_of_keys_and_have_rows_by_node_if_those_fit() {
+        let figures = json!({
+            "entries": 500, "bytes": 2048, "max_bytes": 4096, "hits": 3, "misses": 1, "stale_reads": 0, "loads": 1,
+            "load_errors": 0, "evictions": 0, "invalidations": 0,
+        });
+        let nodes = serde_json::Map::from_iter((0..9).map(|number| (format!("pod-{number}"), figures.clone())));
+        let caches = [json!({ "name": "users", "version": 1, "total": figures, "nodes": nodes })];
+        let app = json!({ "has_keys": false, "shows_ids": false, "caches": caches, "actors": [], "missing": [] });
+        let mut snapshot = Snapshot { app: Some(typed(app).unwrap()), ..snapshot() };
+        let tall = drawn(&snapshot, 80, 40);
+        assert!(["users", "500", "75 %", "pod-8", "serving"].iter().all(|text| tall.contains(text)), "{tall}");
+        assert!(!["keys", "KEYS", "ACTOR TYPE"].iter().any(|text| tall.contains(text)), "{tall}");
+        let short = drawn(&snapshot, 80, 16);
+        assert!(short.contains("users") && !short.contains("pod-"), "{short}");
+        snapshot.press(KeyCode::Char('n'));
+        assert!(drawn(&snapshot, 80, 16).contains("pod-0"));
+        (0..20).for_each(|_| snapshot.press(KeyCode::Down));
+        assert!(drawn(&snapshot, 80, 16).contains("pod-8"));
+        drawn(&snapshot, 1, 1);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{Client, reports::Status};
 use crate::{
     core::{
-        health::CertificateKind, membership::Member, membership::ServiceId, router::Nature, services::CacheUsage,
-        updater::Backlog, usage::Counts,
+        health::CertificateKind, membership::Member, router::Nature, services::report::AppReport, updater::Backlog,
+        usage::Counts,
     },
     key::NodeName,
     net::Link,
@@ -27,7 +27,7 @@ pub(crate) struct Measured {
     pub(crate) actor_idle_stops: u64,
     pub(crate) actor_messages_dropped: u64,
     pub(crate) actor_fields_dropped: u64,
-    pub(crate) caches: Vec<(ServiceId, CacheUsage)>,
+    pub(crate) app: AppReport,
     pub(crate) is_ready: bool,
     pub(crate) keys_not_handed_off: u64,
     /// The next expiry of each kind of certificate, in seconds since the Unix epoch.
@@ -87,9 +87,8 @@ impl Client {
         let actor = |name, kind, waiting| Actor { name, waiting, restarts: shared.lifecycle.restarts(kind) };
         let counts = &shared.routing.counts;
         let tally = ports.balancer.summarize().await.unwrap_or_default().tally;
-        let caches = shared.context.services.caches().iter().map(|(id, cache)| (id.clone(), (cache.usage)())).collect();
         Measured {
-            caches,
+            app: shared.context.services.report().await,
             actor_state_losses: self.actor_state_losses(),
             actor_idle_stops: self.actor_idle_stops(),
             actor_messages_dropped: self.actor_messages_dropped(),

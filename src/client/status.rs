@@ -34,9 +34,8 @@ impl Client {
         self.status_with(&summary).await
     }
 
-    /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
-    /// seconds if some do not respond.
-    pub async fn check(&self) -> Vec<Finding> {
+    /// Returns the findings of [`Client::check`], except those about caches and actors.
+    pub(crate) async fn check_nodes(&self) -> Vec<Finding> {
         let shared = &self.shared;
         let deleted = self.reported_keys(KeyList::Deleted, "", 1);
         let (mut findings, health, queued, deleted) =
@@ -44,7 +43,6 @@ impl Client {
         findings.extend(health);
         findings.extend(queued);
         findings.extend(Finding::deleted(&Vec::from_iter(deleted.into_keys())));
-        findings.sort_by_key(|finding| finding.severity);
         findings
     }
 

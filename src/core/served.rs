@@ -20,6 +20,15 @@ impl Latencies {
         multiple.checked_ilog2().map_or(0, |log| log as usize + 1).min(BUCKETS - 1)
     }
 
+    /// Returns the latency at which a bucket ends. The last one takes longer ones too.
+    pub(crate) fn end_of(bucket: usize) -> Duration {
+        Duration::from_micros(FIRST_BUCKET_US << bucket)
+    }
+
+    pub(crate) fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        Self(std::array::from_fn(|at| operation(self.0[at], other.0[at])))
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.0.iter().copied().fold(0, u64::saturating_add)
     }
@@ -55,10 +64,9 @@ pub(crate) struct Served {
 
 impl Served {
     pub(crate) fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
-        let each = |a: Latencies, b: Latencies| Latencies(std::array::from_fn(|at| operation(a.0[at], b.0[at])));
         Self {
-            hits: each(self.hits, other.hits),
-            misses: each(self.misses, other.misses),
+            hits: self.hits.combine(other.hits, operation),
+            misses: self.misses.combine(other.misses, operation),
             requests: operation(self.requests, other.requests),
             failed: operation(self.failed, other.failed),
         }

@@ -21,6 +21,7 @@ use tokio::{sync::Notify, time::timeout};
 use super::{
     errors::CallError,
     graceful_close::has_answered_all,
+    headers::HeaderList,
     wire::{
         Rejection, StreamHeader,
         multiplex::{CallId, Command, PairId, Part, ServiceCall},
@@ -98,13 +99,20 @@ impl Multiplexer {
         Arc::new(Self { streams, state: Mutex::default(), queued: Notify::new() })
     }
 
-    pub(super) fn call(self: &Arc<Self>, connection: &quinn::Connection, call: ServiceCall) -> Replies {
+    /// Starts a call. `trace` has its trace context, if it has one.
+    pub(super) fn call(
+        self: &Arc<Self>,
+        connection: &quinn::Connection,
+        call: ServiceCall,
+        trace: HeaderList,
+    ) -> Replies {
         let (sender, replies) = mpsc::unbounded();
         let mut state = self.state();
         state.last_id.0 += 1;
         let id = state.last_id;
         state.waiting.insert(id, Waiter { replies: sender, pieces: Default::default() });
-        state.commands.push_back(Command::Start(id, call));
+        let command = if trace.is_empty() { Command::Start(id, call) } else { Command::StartTraced(id, call, trace) };
+        state.commands.push_back(command);
         let had_stream = std::mem::replace(&mut state.has_stream, true);
         drop(state);
         self.queued.notify_one();
@@ -213,7 +221,7 @@ impl State {
         while bytes < BATCH_BYTES
             && let Some(command) = self.commands.pop_front()
         {
-            if let Command::Start(id, call) = &command {
+            if let Command::Start(id, call) | Command::StartTraced(id, call, _) = &command {
                 if !self.waiting.contains_key(id) {
                     continue;
                 }

@@ -11,9 +11,11 @@ use std::{
 use futures::{FutureExt, StreamExt, future::try_join_all};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument, Span};
 
 use super::{
     errors::code,
+    headers,
     multiplex_pair::PIECE_BYTES,
     peer::Peer,
     peer_service::PeerService,
@@ -21,7 +23,10 @@ use super::{
 };
 use crate::{
     key::NodeName,
-    util::codec::{self, CodecError, FRAME_BYTES_MAX},
+    util::{
+        codec::{self, CodecError, FRAME_BYTES_MAX},
+        trace,
+    },
 };
 
 /// The most parts in a frame, and in the queue for the next one.
@@ -101,11 +106,19 @@ impl Calls {
         while let Some(commands) = codec::read_frame::<Vec<Command>>(&mut recv, FRAME_BYTES_MAX).await? {
             // A peer that reads no replies cannot start further calls.
             drop(outgoing.small.reserve().await);
+            let start = |id, call, span| {
+                let task = tokio::spawn(
+                    reply(inbound.clone(), peer.name.clone(), id, call, outgoing.clone()).instrument(span),
+                );
+                self.running().insert(id, AbortOnDropHandle::new(task));
+            };
             for command in commands {
                 match command {
-                    Command::Start(id, call) => {
-                        let task = tokio::spawn(reply(inbound.clone(), peer.name.clone(), id, call, outgoing.clone()));
-                        self.running().insert(id, AbortOnDropHandle::new(task));
+                    Command::Start(id, call) => start(id, call, Span::none()),
+                    Command::StartTraced(id, call, context) => {
+                        let span = trace::span!("answer", peer = %peer.name);
+                        trace::continue_from(&span, &headers::map(context).unwrap_or_default());
+                        start(id, call, span);
                     }
                     Command::Cancel(id) => drop(self.running().remove(&id)),
                 }

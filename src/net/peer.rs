@@ -20,8 +20,11 @@ use super::{
     multiplex_client::{Multiplexer, Replies, Streams},
     multiplex_pair::{PIECE_BYTES, Pairing},
     transport::DIAL_TIMEOUT,
-    wire::multiplex::{PairId, ServiceCall},
     wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader, compat},
+    wire::{
+        REVISION_TRACED_CALLS,
+        multiplex::{PairId, ServiceCall},
+    },
 };
 use crate::{
     key::NodeName,
@@ -173,7 +176,12 @@ impl Peer {
     /// Starts a call to an actor or a cache on a shared stream. Returns `None` if the peer's release lacks that.
     pub(crate) fn call_service(&self, call: ServiceCall) -> Option<Replies> {
         let multiplexer = if call.body.len() > PIECE_BYTES { &self.large_requests } else { &self.small_requests };
-        (self.revision >= StreamHeader::Multiplex.since()).then(|| multiplexer.call(&self.connection, call))
+        let mut context = HeaderMap::new();
+        if self.revision >= REVISION_TRACED_CALLS {
+            trace::pass_on(&trace::current(), &mut context);
+        }
+        (self.revision >= StreamHeader::Multiplex.since())
+            .then(|| multiplexer.call(&self.connection, call, list(&context)))
     }
 
     async fn ask(&self, call: Call, timeout: Duration) -> Result<Reply, CallError> {

@@ -11,8 +11,9 @@ use crate::{
     app::{
         cache::{Cache, Cacheable},
         durable_actors::{Durable, DurableType, Store},
+        inspect,
         key_actors::{ActorType, KeyActor},
-        services::{Home, Service, deadlock::Waits},
+        services::{Home, Service, calls::Link, deadlock::Waits},
     },
     client::Client,
     config::{ConfigError, LastCopies, NodeConfig},
@@ -291,7 +292,9 @@ impl NodeBuilder {
             config.refresh.clear();
         }
         let waits = Arc::<Waits>::default();
-        let handlers = self.services.iter().fold(waits.register(handlers), |all, service| service.register(all));
+        let surveyed = Link::default();
+        let handlers = inspect::register(waits.register(handlers), &surveyed);
+        let handlers = self.services.iter().fold(handlers, |all, service| service.register(all));
         let world = world.unwrap_or_else(|| match folder {
             Some(folder) => Arc::new(Machine::with_folder(folder)),
             None => Arc::new(Machine::default()),
@@ -323,6 +326,7 @@ impl NodeBuilder {
         for service in self.services {
             service.start(home.clone());
         }
+        let _ = surveyed.set(Arc::downgrade(&home.shared));
         self.clients.resolve(&home.shared);
         Ok(node)
     }

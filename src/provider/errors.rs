@@ -160,7 +160,7 @@ impl UpdateError {
             Self::Later { reason, after } => (AttemptError::Later { reason, after }, after),
             error => (AttemptError::FetchFailed(error.to_string()), std::time::Duration::from_secs(5)),
         };
-        RouteError::Failed { key, attempts: vec![Attempt { node, error, kind }], retry_after }
+        RouteError::Failed { key, attempts: vec![Attempt { kind, ..Attempt::new(node, error) }], retry_after }
     }
 
     pub(crate) fn kind(&self) -> FailureKind {

@@ -15,7 +15,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::services::ServiceState;
-pub(crate) use self::services::{ACTOR_CALLS_MAX, RunningCache};
+pub(crate) use self::services::{ACTOR_CALLS_MAX, REPORT_SLICE_ACTORS, Reporter, RunningCache};
 use crate::{
     config::{Changeable, NodeConfig},
     core::{membership::SharedSettings, router::Wait},

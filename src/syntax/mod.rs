@@ -1,9 +1,11 @@
 //! The syntax that all hand-written input shares: text encodings, line-based files and durations.
+//! `printable` escapes output.
 
 pub(crate) mod der;
 mod duration;
 mod encoding;
 pub(crate) mod lines;
+pub(crate) mod printable;
 
 pub(crate) use self::encoding::{decode_pem, read_pem};
 pub use self::{

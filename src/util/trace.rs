@@ -7,13 +7,13 @@
 //!
 //! All these spans have the target [`TRACES`] and the level `trace`. While no program subscribes to that, `tracing`
 //! compares two numbers for each span and does nothing else, and the functions here return at once. Without the feature
-//! `otlp` they are empty.
+//! `traces` they are empty.
 
 use http::{HeaderMap, HeaderName};
 use tracing::Span;
 
 /// The target of the spans that make up traces. A program that embeds a node sends them on with `tracing-opentelemetry`, if
-/// it builds this crate with the feature `otlp`.
+/// it builds this crate with the feature `traces`.
 pub const TRACES: &str = "datad_gossip::traces";
 
 /// The headers that carry the trace context.
@@ -38,23 +38,28 @@ pub(crate) use span_within;
 
 /// Whether this task works for a request that is traced.
 pub(crate) fn is_within() -> bool {
-    cfg!(feature = "otlp") && Span::current().metadata().is_some_and(|span| span.target() == TRACES)
+    cfg!(feature = "traces") && Span::current().metadata().is_some_and(|span| span.target() == TRACES)
+}
+
+/// Returns the span of the traced request that this task works for, so that a task which it spawns can continue that.
+pub(crate) fn current() -> Span {
+    if is_within() { Span::current() } else { Span::none() }
 }
 
 /// Makes `span` a child of the trace context in these headers, if there is one.
 pub(crate) fn continue_from(span: &Span, fields: &HeaderMap) {
-    #[cfg(feature = "otlp")]
+    #[cfg(feature = "traces")]
     if !span.is_disabled() {
         let named = |name: &HeaderName| Some((name.to_string(), fields.get(name)?.to_str().ok()?.to_owned()));
         otlp::set_parent(span, &FIELDS.iter().filter_map(named).collect());
     }
-    #[cfg(not(feature = "otlp"))]
+    #[cfg(not(feature = "traces"))]
     let _ = (span, fields);
 }
 
 /// Injects the context of `span` into the headers of an outgoing request.
 pub(crate) fn pass_on(span: &Span, fields: &mut HeaderMap) {
-    #[cfg(feature = "otlp")]
+    #[cfg(feature = "traces")]
     if !span.is_disabled() {
         let named = otlp::names(span);
         for name in FIELDS {
@@ -63,11 +68,11 @@ pub(crate) fn pass_on(span: &Span, fields: &mut HeaderMap) {
             }
         }
     }
-    #[cfg(not(feature = "otlp"))]
+    #[cfg(not(feature = "traces"))]
     let _ = (span, fields);
 }
 
-#[cfg(feature = "otlp")]
+#[cfg(feature = "traces")]
 mod otlp {
     use std::collections::HashMap;
 

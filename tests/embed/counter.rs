@@ -107,7 +107,10 @@ impl<const VERSION: u16, const SAVES: bool> Actor for Counter<VERSION, SAVES> {
                 sleep(self.0.handle_time).await;
                 state.count += amount;
             }
-            Request::Wait => drop(self.0.gate.read().await),
+            Request::Wait => {
+                tracing::warn!("it waits");
+                drop(self.0.gate.read().await);
+            }
             Request::Call(other) => {
                 _ = state.client.actor::<Self>(&other).ask(Request::CallBack(state.key.clone())).await?
             }

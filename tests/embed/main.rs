@@ -52,6 +52,7 @@ mod loaders;
 mod logs;
 mod messages;
 mod missed_updates;
+mod observing;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod processes;

@@ -28,7 +28,8 @@ const STOPPED: Duration = Duration::from_secs(12);
 
 #[test]
 fn each_alert_is_tried_here() {
-    let (alerts, tests) = (include_str!("../../ops/alerts.yml"), include_str!("alerts.rs"));
+    let alerts = include_str!("../../ops/alerts.yml");
+    let tests = concat!(include_str!("alerts.rs"), include_str!("observing.rs"));
     let names: Vec<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() > 10);
     for name in names {

@@ -32,6 +32,7 @@
 //! | `page` | the page of a node, and hostile files, in a real browser |
 //! | `monitoring` | metrics and the dashboard with a real Prometheus |
 //! | `networks` | packets that get lost between machines |
+//! | `observing` | the faults of an application's caches and actors, in `doctor`, the page and the alerts |
 //! | `origins` | repositories whose origin is reached by ssh, and several origins |
 //! | `private` | a node's files are for its user alone |
 //! | `patience` | what clients get while a repository or a file is still being fetched |
@@ -84,6 +85,8 @@ mod memory;
 mod misconfigured;
 mod monitoring;
 mod networks;
+#[cfg(all(feature = "metrics", feature = "sqlite"))]
+mod observing;
 mod origin_state;
 mod origins;
 mod packages;

@@ -33,13 +33,17 @@ impl Drop for Prometheus {
 impl Prometheus {
     /// Scrapes the nodes each second. Its alerts are those of `ops`, without their patience.
     pub(super) fn start(folder: &Path, cluster: &Cluster) -> Self {
+        Self::of_ports(folder, &Vec::from_iter(cluster.nodes.iter().map(|node| node.http)))
+    }
+
+    pub(super) fn of_ports(folder: &Path, ports: &[u16]) -> Self {
         let rules = fs::read_to_string(format!("{OPS}/alerts.yml")).unwrap();
         let impatient: String =
             rules.lines().filter(|line| !line.contains(" for: ")).flat_map(|line| [line, "\n"]).collect();
         // Rates of the last minutes would take as long to fall again.
         let short = ["[5m]", "[10m]", "[1h]", "[6h]"].iter().fold(impatient, |rules, long| rules.replace(long, "[6s]"));
         fs::write(folder.join("alerts.yml"), short.replace("> 900", "> 2")).unwrap();
-        let targets: Vec<String> = cluster.nodes.iter().map(|node| format!("'127.0.0.1:{}'", node.http)).collect();
+        let targets: Vec<String> = ports.iter().map(|port| format!("'127.0.0.1:{port}'")).collect();
         let config = format!(
             "global: {{ scrape_interval: 1s, evaluation_interval: 1s }}\nrule_files: [alerts.yml]\nscrape_configs:\n\
              - {{ job_name: datad, metrics_path: /-/metrics, static_configs: [{{ targets: [{}] }}] }}\n",
@@ -68,6 +72,15 @@ impl Prometheus {
         eventually("all nodes are scraped", || async { self.query("up == 1").await.len() == nodes }).await;
     }
 
+    /// Waits until each query of the dashboard that reads these metrics has series with labels, which its fallback lacks.
+    #[cfg(feature = "sqlite")]
+    pub(super) async fn assert_dashboard_shows(&self, prefixes: &[&str]) {
+        for query in dashboard_queries().iter().filter(|query| prefixes.iter().any(|prefix| query.contains(prefix))) {
+            let has_labels = |series: &Value| series["metric"].as_object().is_some_and(|labels| !labels.is_empty());
+            eventually(query, || async { self.query(query).await.iter().any(has_labels) }).await;
+        }
+    }
+
     async fn fires(&self, alert: &str) -> bool {
         !self.query(&format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}")).await.is_empty()
     }
@@ -77,22 +90,22 @@ impl Prometheus {
     }
 }
 
+fn dashboard_queries() -> Vec<String> {
+    let dashboard: Value = serde_json::from_slice(&fs::read(format!("{OPS}/dashboard.json")).unwrap()).unwrap();
+    let targets = dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
+    let queries = targets.map(|target| target["expr"].as_str().unwrap());
+    queries.map(|query| query.replace("$job", ".*").replace("$__rate_interval", "10s")).collect()
+}
+
 #[tokio::test]
 async fn every_query_of_the_dashboard_has_an_answer() {
     let upstream = Upstream::start().await;
     upstream.put_file("file", "content", "text/plain");
     let cluster = Cluster::start(2, QUICK, &["--files", &upstream.files_url()]).await;
     let prometheus = Prometheus::start(cluster.folder(), &cluster);
-    let dashboard: Value = serde_json::from_slice(&fs::read(format!("{OPS}/dashboard.json")).unwrap()).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap();
-    let queries: Vec<&str> = panels
-        .iter()
-        .flat_map(|panel| panel["targets"].as_array().unwrap())
-        .map(|target| target["expr"].as_str().unwrap())
-        .collect();
+    let queries = dashboard_queries();
     assert!(queries.len() > 10);
     for query in queries {
-        let query = query.replace("$job", ".*").replace("$__rate_interval", "10s");
         eventually(&query, || async {
             get(cluster.nodes[0].http, "/file").await.unwrap();
             !prometheus.query(&query).await.is_empty()

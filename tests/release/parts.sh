@@ -71,7 +71,7 @@ builds() {
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${all[@]}" --no-deps
   RUSTDOCFLAGS="-D warnings" cargo doc --quiet --no-default-features --no-deps
   # `installs` builds a node without features. `cli` alone adds no code to that.
-  for feature in gateway metrics git files exec otlp etcd postgres sqlite cli,exec,files,gateway,git; do
+  for feature in gateway metrics git files exec traces otlp etcd postgres sqlite cli,exec,files,gateway,git; do
     cargo check --quiet --no-default-features --features "$feature"
   done
   for feature in '' gateway sources apps; do

@@ -20,7 +20,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 33] = [
+const LIBRARY: [&str; 34] = [
     "syntax",
     "app/encoding",
     "key",
@@ -44,6 +44,7 @@ const LIBRARY: [&str; 33] = [
     "app/key_actors",
     "app/durable_actors",
     "app/cache",
+    "app/inspect",
     "app/mod",
     "actors",
     "etcd",

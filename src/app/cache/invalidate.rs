@@ -12,12 +12,13 @@
 //! **An invalidation takes two rounds**, or a node could copy the old value back. A member that was skipped
 //! [catches up](super::lease) when it returns.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use rand::RngExt;
 use tokio::time::{Instant, timeout};
+use tracing::Instrument;
 
 use super::{
     error::CacheError,
@@ -33,11 +34,14 @@ use crate::{
         services::{Group, Invalidated, Participant},
     },
     key::Key,
+    util::trace,
     world::Step,
 };
 
 impl Local {
     pub(super) async fn invalidate(self: Arc<Self>, ids: Vec<Bytes>) -> Result<(), CacheError> {
+        self.counts.invalidations.fetch_add(ids.len() as u64, Relaxed);
+        let span = trace::span!("invalidate", cache = self.settings.name, keys = ids.len());
         let local = self.clone();
         let work = async move {
             if let Some(delay) = local.shared().context.world.before(Step::Invalidation(&local.settings.name)) {
@@ -45,9 +49,10 @@ impl Local {
             }
             let limit = local.shared().context.config.request_patience;
             let mut awaited = "the members".to_owned();
-            timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await.map_err(|_| CacheError::Timeout(awaited))?
+            let result = timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await;
+            result.map_err(|_| CacheError::Timeout(format!("{awaited} (cache {})", local.settings.name)))?
         };
-        self.detached(Box::pin(self.delaying_shutdown(work))).await
+        self.detached(Box::pin(self.delaying_shutdown(work))).instrument(span).await
     }
 
     /// Repeats both rounds until they succeed with one group. `awaited` describes the last obstacle.

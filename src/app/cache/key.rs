@@ -7,10 +7,18 @@ use serde::{Serialize, de::DeserializeOwned};
 use smallvec::SmallVec;
 
 use super::error::CacheError;
-use crate::app::encoding::value::{self, Format};
+use crate::{
+    app::encoding::{
+        json,
+        value::{self, Format},
+    },
+    syntax::printable::{printable, shortened},
+};
 
 /// The size limit of an encoded key.
 const KEY_BYTES_MAX: usize = 16 << 10;
+/// How much of a key an error or a log line quotes.
+const KEY_CHARACTERS_SHOWN: usize = 200;
 /// The id that stands for all keys. No key is encoded as nothing.
 pub(super) const ALL_KEYS: Bytes = Bytes::new();
 
@@ -43,6 +51,12 @@ impl io::Write for KeyId {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Returns an encoded key as JSON, for people.
+pub(super) fn key_text(encoded: &[u8]) -> String {
+    let text = json::of(encoded).map_or_else(|_| "?".to_owned(), |key| key.to_string());
+    printable(&shortened(&text, KEY_CHARACTERS_SHOWN))
 }
 
 /// Returns whether `K` keeps all data of a peer's key. If not, this node would load the value of another key.

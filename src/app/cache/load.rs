@@ -4,21 +4,26 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures::FutureExt;
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::{Instrument, debug, error, error_span, warn};
 
 use super::{
     codec::Value,
     entry::Entry,
     error::CacheError,
+    key::key_text,
     local::{Loaded, Local},
     messages::Get,
     settings::{LoadContext, Loader},
     slots,
 };
 use crate::{
-    app::services::{deadlock::Task, isolated},
+    app::services::{deadlock::Task, is_panic, isolated},
     client::Client,
+    util::trace,
 };
+
+/// Ends the entry of a loader among the running ones.
+struct Running<'a>(&'a Local, u64);
 
 impl Local {
     /// Calls `loader` once, and returns a result for each of `gets`.
@@ -26,42 +31,72 @@ impl Local {
         let shared = self.shared();
         let request_timeout = shared.context.config.request_patience;
         let Ok(slot) = timeout(request_timeout, self.slots.acquire()).await else {
-            return vec![Err(self.failure("timed out waiting for one of max_concurrent_loads".to_owned())); gets.len()];
+            let reason = format!("timed out waiting for one of max_concurrent_loads {}", self.subject(&gets[0]));
+            return vec![Err(self.failure(&gets[0], 0, reason)); gets.len()];
         };
-        self.counts.loads.fetch_add(gets.len() as u64, Relaxed);
+        let number = self.counts.loads.fetch_add(gets.len() as u64, Relaxed);
+        self.loads().running.insert(number, (shared.context.uptime(), gets[0].key.clone()));
+        let _running = Running(self, number);
         let limit = self.settings.load_timeout.unwrap_or(request_timeout / 2);
         let context = LoadContext::new(Client::new(shared.clone()));
         let load = isolated(async {
             let loading = loader(gets.iter().map(|get| get.key.clone()).collect(), context.clone());
-            timeout(limit, loading).await.map_err(|_| format!("timed out after {limit:?}"))?
+            timeout(limit, loading)
+                .await
+                .map_err(|_| format!("timed out after {limit:?} {}", self.subject(&gets[0])))?
         });
+        let cache = &self.settings.name;
+        let traced = trace::span_within!("loader", cache, key = %key_text(&gets[0].key), keys = gets.len(), node = %shared.context.name);
+        let logged = error_span!(parent: &traced, "cache", name = %cache, key = %key_text(&gets[0].key));
+        let load = load.instrument(logged).instrument(traced);
         // For the detection of cycles, a batch counts as the loader of its first key.
         let task = self.task_id(&gets[0].id);
         let delegate =
             |get: &Get| self.home.waits.delegate(self.task_id(&get.id), shared.context.name.clone(), task.clone());
         let _delegated: Vec<_> = gets[1..].iter().map(delegate).collect();
-        let results = match slots::occupy(slot, Task::new(shared, &self.home.waits, task).run(load.boxed())).await {
-            Ok(values) => values.into_iter().map(|(id, value)| self.entry_of(value, context.ttl_of(&id))).collect(),
-            Err(reason) => vec![Err(self.failure(reason)); gets.len()],
-        };
-        self.counts.load_errors.fetch_add(results.iter().filter(|result| result.is_err()).count() as u64, Relaxed);
-        results
+        match slots::occupy(slot, Task::new(shared, &self.home.waits, task).run(load.boxed())).await {
+            Ok(values) => {
+                self.loads().failures.succeeded();
+                gets.iter()
+                    .zip(values)
+                    .map(|(get, (id, value))| self.entry_of(get, value, context.ttl_of(&id)))
+                    .collect()
+            }
+            Err(reason) => vec![Err(self.failure(&gets[0], gets.len(), reason)); gets.len()],
+        }
     }
 
-    fn entry_of(&self, value: Option<Value>, own_ttl: Option<Duration>) -> Loaded {
+    fn entry_of(&self, get: &Get, value: Option<Value>, own_ttl: Option<Duration>) -> Loaded {
         let encoded = value.as_ref().map(self.codec.encode).transpose();
-        let encoded = encoded.map_err(|error| self.failure(format!("the value cannot be encoded: {error}")))?;
+        let encoded = encoded.map_err(|error| {
+            self.failure(get, 1, format!("the value cannot be encoded: {error} {}", self.subject(get)))
+        })?;
         let default_ttl = self.settings.ttl_of(value.as_ref());
         let encoded = encoded.unwrap_or_default();
         Ok(self.weighed(Entry::new(value, &encoded, own_ttl, default_ttl), encoded.len()))
     }
 
-    /// Logs a failure, which no caller sees if it hits a refresh, or if another node or a stale value stands in.
-    fn failure(&self, reason: String) -> CacheError {
-        match self.warnings.load_failed.admit(self.shared().context.uptime()) {
-            Some(times) => warn!(cache = self.settings.name, reason, times, "a load or a refresh has failed"),
-            None => debug!(cache = self.settings.name, reason, "a load or a refresh has failed"),
+    /// Names the cache and the key, at the end of an error that is not the application's own.
+    fn subject(&self, get: &Get) -> String {
+        format!("(cache {}, key {})", self.settings.name, key_text(&get.key))
+    }
+
+    /// Logs and counts the failure of `loads` keys. No caller sees it if it hits a refresh, or if another node or a stale value stands in.
+    fn failure(&self, first: &Get, loads: usize, reason: String) -> CacheError {
+        let now = self.shared().context.uptime();
+        let key = key_text(&first.key);
+        self.loads().failures.record(now, loads as u64, &key, &reason);
+        match self.warnings.load_failed.admit(now) {
+            _ if is_panic(&reason) => error!(cache = self.settings.name, key, reason, "a loader has panicked"),
+            Some(times) => warn!(cache = self.settings.name, key, reason, times, "a load or a refresh has failed"),
+            None => debug!(cache = self.settings.name, key, reason, "a load or a refresh has failed"),
         }
         CacheError::Loader { node: self.shared().context.name.clone(), reason }
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.loads().running.remove(&self.1);
     }
 }

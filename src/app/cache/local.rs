@@ -4,20 +4,21 @@ use std::{
     collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
+use bytes::Bytes;
 use rand::RngExt;
 use siphasher::sip::SipHasher13;
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
-use tracing::{debug, warn};
+use tracing::{Instrument, debug, warn};
 
 use super::{
     codec::{Value, ValueCodec},
@@ -36,11 +37,11 @@ use crate::{
     core::{
         membership::{Capability, ServiceId, View},
         router::RetryBudget,
-        services::{CacheUsage, Coherence, Group, Participant},
+        services::{CacheUsage, Coherence, Group, Participant, statistics::Failures},
     },
     key::Key,
     runtime::Shared,
-    util::{log_throttle::LogThrottle, single_flight::SingleFlight},
+    util::{log_throttle::LogThrottle, single_flight::SingleFlight, trace},
 };
 
 /// The log of the keys that absent members have missed takes an eighth of `max_bytes`, within these bounds. A replay is one reply.
@@ -57,6 +58,7 @@ pub(super) struct Local {
     pub(super) slots: Slots,
     pub(super) retries: Retries,
     pub(super) counts: Counts,
+    loads: Mutex<Loads>,
     pub(super) warnings: Warnings,
     id: ServiceId,
     pub(super) store: Store,
@@ -74,7 +76,15 @@ pub(super) struct Counts {
     pub(super) misses: AtomicU64,
     pub(super) stale_reads: AtomicU64,
     pub(super) loads: AtomicU64,
-    pub(super) load_errors: AtomicU64,
+    pub(super) invalidations: AtomicU64,
+}
+
+/// The loaders that run on this node, and those that have failed.
+#[derive(Default)]
+pub(super) struct Loads {
+    /// The uptime at its start and the first key of each, by its number.
+    pub(super) running: BTreeMap<u64, (Duration, Bytes)>,
+    pub(super) failures: Failures,
 }
 
 #[derive(Default)]
@@ -157,6 +167,7 @@ impl Local {
                 hangs: watch::Sender::default(),
             },
             counts: Counts::default(),
+            loads: Mutex::default(),
             warnings: Warnings::default(),
             id: settings.id(),
             home,
@@ -174,14 +185,20 @@ impl Local {
         self.group.load(self.shared())
     }
 
+    pub(super) fn loads(&self) -> MutexGuard<'_, Loads> {
+        self.loads.lock().expect("no panic under this lock")
+    }
+
     pub(super) fn usage(&self) -> CacheUsage {
         let counts = &self.counts;
+        let load_errors = self.loads().failures.count;
         CacheUsage {
             hits: counts.hits.load(Relaxed),
             misses: counts.misses.load(Relaxed),
             stale_reads: counts.stale_reads.load(Relaxed),
             loads: counts.loads.load(Relaxed),
-            load_errors: counts.load_errors.load(Relaxed),
+            load_errors,
+            invalidations: counts.invalidations.load(Relaxed),
             ..self.store.usage()
         }
     }
@@ -261,7 +278,7 @@ impl Local {
         work: impl Future<Output = Result<T, CacheError>> + Send + 'static,
     ) -> Result<T, CacheError> {
         let (sender, result) = oneshot::channel();
-        self.shared().context.spawn(async move { drop(sender.send(work.await)) });
+        self.shared().context.spawn(async move { drop(sender.send(work.await)) }.instrument(trace::current()));
         result.await.unwrap_or_else(|_| Err(self.not_running()))
     }
 

@@ -25,6 +25,7 @@
 //! | `invalidate` | the two rounds of an invalidation |
 //! | `write` | an invalidation that follows the application's write |
 //! | `lease` | whether this node may have missed one, and the replay of those that it has |
+//! | `report` | what operators see |
 //! | `service` | registers a cache with a node |
 
 mod batch;
@@ -46,6 +47,7 @@ mod messages;
 mod read;
 mod repair;
 mod replicate;
+mod report;
 mod service;
 mod settings;
 mod slots;

@@ -14,6 +14,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
+use tracing::Instrument;
 
 use super::{
     batch::Batch,
@@ -21,6 +22,7 @@ use super::{
     entry::Entry,
     error::CacheError,
     find::{Role, satisfies},
+    key::key_text,
     local::{Loaded, Local, Stage},
     messages::{Found, Get, GetMany, Peek, Purpose},
     slots,
@@ -30,6 +32,7 @@ use crate::{
     app::{encoding::value, services::deadlock},
     core::services::{Reload, ReloadStep},
     key::Key,
+    util::trace,
 };
 
 type ReadResult = Result<Option<Value>, CacheError>;
@@ -71,14 +74,16 @@ impl Local {
             let has_lease = self.acquire_lease().await;
             self.read(&get, Role::Caller, has_lease).await
         };
-        self.deliver(&get, read.boxed()).await
+        let span = trace::span!("get", cache = self.settings.name, key = %key_text(&get.key));
+        self.deliver(&get, read.boxed()).instrument(span).await
     }
 
     pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<ReadResult> {
+        let span = trace::span!("get_many", cache = self.settings.name, keys = gets.len());
         let has_lease = self.acquire_lease().await;
-        let reads = self.read_many(gets, Role::Caller, has_lease);
+        let reads = span.in_scope(|| self.read_many(gets, Role::Caller, has_lease));
         let deliveries: Vec<_> = gets.iter().zip(reads).map(|(get, read)| self.deliver(get, read)).collect();
-        join_all(deliveries).await
+        join_all(deliveries).instrument(span).await
     }
 
     /// Waits for a read within the request timeout, unless it is part of a deadlock.
@@ -93,9 +98,13 @@ impl Local {
         let found = timeout(context.config.request_patience, slots::lend(watched));
         let entry = match context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())? {
             Ok(found) => found.map_err(CacheError::Cycle)??,
-            Err(_) => self
-                .fallback(get)
-                .ok_or_else(|| CacheError::Timeout(format!("a value of the cache {}", self.settings.name)))?,
+            Err(_) => self.fallback(get).ok_or_else(|| {
+                CacheError::Timeout(format!(
+                    "a value of the cache {}, for the key {}",
+                    self.settings.name,
+                    key_text(&get.key)
+                ))
+            })?,
         };
         if entry.is_fallback && !entry.is_fresh(Instant::now()) {
             self.counts.stale_reads.fetch_add(1, Relaxed);
@@ -154,7 +163,8 @@ impl Local {
         for (batch, searches) in [(batch, searches), (refresh_batch, refreshes)] {
             if !searches.is_empty() {
                 let local = self.clone();
-                self.shared().context.spawn(async move { local.drive(&batch, join_all(searches)).await });
+                let work = async move { local.drive(&batch, join_all(searches)).await };
+                self.shared().context.spawn(work.instrument(trace::current()));
             }
         }
         reads
@@ -217,7 +227,7 @@ impl Local {
         reload: Option<Arc<Mutex<Reload>>>,
     ) -> oneshot::Receiver<Loaded> {
         let (sender, result) = oneshot::channel();
-        self.shared().context.spawn(self.clone().search(get, role, reload, None, sender));
+        self.shared().context.spawn(self.clone().search(get, role, reload, None, sender).instrument(trace::current()));
         result
     }
 

@@ -76,9 +76,8 @@ impl Service for Registration {
         let local = Arc::new(Local::new(home, settings.clone(), loaders.clone(), *codec));
         let _ = self.link.set(Arc::downgrade(&local));
         self.definition.nodes.rcu(|nodes| nodes.iter().chain([&local]).cloned().collect::<Vec<_>>());
-        let measured = Arc::downgrade(&local);
-        let usage = Box::new(move || measured.upgrade().map(|local| local.usage()).unwrap_or_default());
-        context.services.caches().insert(self.id(), RunningCache { handle: self.handle.clone(), usage });
+        context.services.add_reporter(self.id(), Arc::downgrade(&local));
+        context.services.caches().insert(self.id(), RunningCache { handle: self.handle.clone() });
         let holder = local.clone();
         context.spawn(context.services.holders.track_future(async move { holder.keep_replicas().await }));
         context.spawn(async move {

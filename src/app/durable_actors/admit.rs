@@ -3,8 +3,8 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::FutureExt;
-use tokio::time::timeout;
-use tracing::{debug, warn};
+use tokio::{sync::oneshot, time::timeout};
+use tracing::{Instrument, Span, debug, warn};
 
 use super::{
     definition::{DurableError, Response},
@@ -17,11 +17,12 @@ use super::{
 use crate::{
     app::{
         key_actors::{Admission, Order, Outcome, Outcomes, Payload, Terms, Wishes, only},
-        services::isolated,
+        services::{isolated, meter::MeteredCall, spans},
     },
     client::Barrier,
     core::services::change::{RowSet, whole_ms},
     key::Key,
+    util::trace,
 };
 
 /// Why a call does not run here.
@@ -31,6 +32,16 @@ pub(super) enum Refusal {
     NotApplied(String),
     /// Its idempotency key has an outcome.
     Recorded(Result<Payload, DurableError>),
+}
+
+/// A call as it has arrived.
+struct Arrival {
+    terms: Option<Terms>,
+    idempotency_key: Option<String>,
+    request: Payload,
+    /// A field of the request that this node's type lacks.
+    dropped: Option<String>,
+    span: Span,
 }
 
 /// Why an actor has no state.
@@ -57,27 +68,42 @@ impl Host {
         let wishes = Wishes { id: terms.map(|terms| terms.id), confirms };
         let intake = self.intake.clone();
         let own_key = key.clone();
+        let mut call = self.meter.begin_call(key.clone());
+        let span = spans::handle(self.name(), &key, &self.shared().context.name);
+        let arrival = Arrival { terms, idempotency_key, request, dropped, span: span.clone() };
         let admission = async move {
-            let admitted = self.admit(&own_key, terms, idempotency_key, request, dropped).await;
-            admitted.unwrap_or_else(|refusal| Admission::Refused(Ok(self.refuse(refusal, terms))))
+            match self.admit(&own_key, arrival, &mut call).await {
+                Ok((handled, response)) => {
+                    let outcome = async { Ok(count(call, response.await.map_err(|_| "the node has stopped")?)) };
+                    Admission::Taken { handled: handled.map(drop).boxed(), outcome: outcome.boxed() }
+                }
+                Err(refusal) => match self.refuse(refusal, terms) {
+                    Some(result) => Admission::Refused(Ok(count(call, Response { result, should_repeat: false }))),
+                    None => {
+                        call.skip();
+                        Admission::Refused(Ok(Outcome::Elsewhere))
+                    }
+                },
+            }
         };
-        intake.answer(key, wishes, admission.boxed())
+        intake.answer(key, wishes, admission.instrument(span).boxed())
     }
 
+    /// Waits for the call's turn, and [starts](super::host::InUse::start) its handler.
     async fn admit(
         self: &Arc<Self>,
         key: &Key,
-        terms: Option<Terms>,
-        idempotency_key: Option<String>,
-        request: Payload,
-        dropped: Option<String>,
-    ) -> Result<Admission, Refusal> {
+        arrival: Arrival,
+        call: &mut MeteredCall,
+    ) -> Result<(oneshot::Receiver<()>, oneshot::Receiver<Response>), Refusal> {
+        let Arrival { terms, idempotency_key, request, dropped, span } = arrival;
         if !self.monitor.is_identified() {
             self.check_fitness()?;
             self.monitor.identify().boxed().await.map_err(Refusal::Unfit)?;
         }
         self.check_fitness()?;
         let instance = self.enter(key).ok_or(Refusal::Elsewhere)?;
+        call.enqueue(&instance.activity);
         if let Some(field) = &dropped {
             self.check_version(field, terms)?;
         }
@@ -99,9 +125,7 @@ impl Host {
         if let Some(field) = dropped {
             self.report_dropped(&field);
         }
-        let (handled, response) = instance.start(turn, Job { request, cause });
-        let outcome = async { Ok(response.await.map(Response::into_outcome).map_err(|_| "the node has stopped")?) };
-        Ok(Admission::Taken { handled: handled.map(drop).boxed(), outcome: outcome.boxed() })
+        Ok(instance.start(turn, Job { request, cause, span }))
     }
 
     pub(super) fn check_fitness(&self) -> Result<(), Refusal> {
@@ -145,22 +169,21 @@ impl Host {
         });
     }
 
-    fn refuse(&self, refusal: Refusal, terms: Option<Terms>) -> Outcome {
+    /// Returns the result of a call that does not run, or `None` if its caller should look for another host.
+    fn refuse(&self, refusal: Refusal, terms: Option<Terms>) -> Option<Result<Payload, DurableError>> {
         let group = self.group();
         let me = group.view.me();
         // Release 0.5.0 would send the call here again.
         let is_routed_around = terms.is_some() && group.respects_stores;
         let reason = match refusal {
-            Refusal::Elsewhere => return Outcome::Elsewhere,
-            Refusal::Unfit(Unfit::Rejected) if is_routed_around => return Outcome::Elsewhere,
-            Refusal::Unfit(Unfit::Failing(_)) if is_routed_around && group.has_other_working_store() => {
-                return Outcome::Elsewhere;
-            }
-            Refusal::Recorded(result) => return Response { result, should_repeat: false }.into_outcome(),
+            Refusal::Elsewhere => return None,
+            Refusal::Unfit(Unfit::Rejected) if is_routed_around => return None,
+            Refusal::Unfit(Unfit::Failing(_)) if is_routed_around && group.has_other_working_store() => return None,
+            Refusal::Recorded(result) => return Some(result),
             Refusal::Unfit(unfit) => unfit.describe(me),
             Refusal::NotApplied(reason) => reason,
         };
-        Response { result: Err(DurableError::NotApplied(reason)), should_repeat: false }.into_outcome()
+        Some(Err(DurableError::NotApplied(reason)))
     }
 
     /// Like [`Host::prepare`], if `key` has no outcome. The lookup needs no turn, so those of many calls overlap.
@@ -169,7 +192,8 @@ impl Host {
         let store = self.monitor.messages().map_err(Refusal::NotApplied)?;
         loop {
             let reading = self.begin_read(instance, RowSet::Outcome(key.to_owned())).await?;
-            let lookup = self.monitor.request(store.outcome(&instance.id, key));
+            let lookup =
+                self.monitor.request(store.outcome(&instance.id, key)).instrument(trace::span_within!("look_up_key"));
             match instance.moved.run_until_cancelled(lookup).await.ok_or(Refusal::Elsewhere)? {
                 Ok(Some(record)) => return Err(Refusal::Recorded(self.replay(key, request, &record))),
                 Ok(None) => {}
@@ -230,11 +254,15 @@ impl Host {
         let error = match self.refresh(instance, &mut turn).boxed().await {
             Ok(()) => return Ok(turn),
             Err(LoadError::Store(error)) => {
+                self.monitor.record_error(&instance.id, &error);
                 self.monitor.diagnose().await;
                 self.check_fitness()?;
                 error
             }
-            Err(LoadError::Decoding(error)) => error,
+            Err(LoadError::Decoding(error)) => {
+                self.monitor.record_error(&instance.id, &error);
+                error
+            }
         };
         let id = &instance.id.id;
         match self.warnings.load_failed.admit(self.shared().context.uptime()) {
@@ -273,7 +301,7 @@ impl Host {
 
     fn report_loss(&self, instance: &Instance, seen: u64, found: u64) {
         let context = &self.shared().context;
-        context.services.actor_state_losses.fetch_add(1, Relaxed);
+        self.meter.record_loss(&instance.key, &format!("the store has gone back from version {seen} to {found}"));
         let id = &instance.id.id;
         let message = "an actor's state is lost, because the store has gone back, as after a failover or a restore";
         match self.warnings.gone_back.admit(context.uptime()) {
@@ -281,4 +309,14 @@ impl Host {
             None => tracing::info!(actor = self.name(), id, seen, found, "{message}"),
         }
     }
+}
+
+/// Ends `call` with its response, and returns that for the caller.
+fn count(call: MeteredCall, response: Response) -> Outcome {
+    match &response.result {
+        _ if response.should_repeat => call.skip(),
+        Ok(_) => call.end(None),
+        Err(error) => call.end(Some(&error.to_string())),
+    }
+    response.into_outcome()
 }

@@ -14,6 +14,7 @@ use crate::{
     app::{
         encoding::{
             digest::is_equivalent,
+            json,
             message::{self, Accepted},
             size,
             value::{self, Format},
@@ -46,6 +47,8 @@ pub(super) trait Behavior: Send + Sync {
     fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8>;
     /// Returns the state of a stored record, or the default.
     fn load(&self, record: Option<&[u8]>) -> anyhow::Result<Payload>;
+    /// Returns a stored state of this version in JSON, unless that would not show all of it.
+    fn readable(&self, stored: &OldState) -> Option<Bytes>;
     fn snapshot(&self, state: &Payload) -> Result<Snapshot, String>;
     fn decode(&self, encoded: &[u8]) -> Result<Payload, String>;
     /// See [`Snapshot::update`].
@@ -122,6 +125,11 @@ impl<D: Durable> Behavior for Typed<D> {
             }
         };
         Ok(Payload::new(state))
+    }
+
+    fn readable(&self, stored: &OldState) -> Option<Bytes> {
+        let state: D = stored.decode().ok().filter(|_| stored.version() == D::VERSION)?;
+        json::readable(stored.encoded(), &state)
     }
 
     fn snapshot(&self, state: &Payload) -> Result<Snapshot, String> {

@@ -19,7 +19,9 @@ use super::{
     state::{Cause, Job},
 };
 use crate::{
+    app::services::spans,
     core::services::{
+        backlog::FailedAttempt,
         change::{QueueId, RowSet, whole_ms},
         deliveries::retry_delay,
         message_tables::StoredMessage,
@@ -29,6 +31,8 @@ use crate::{
 
 /// How many messages of a queue are read at once.
 const READ_ROWS_MAX: usize = 128;
+/// After its handlers have run for this long, a queue is read again, so that operators see how it has grown.
+const HANDLING_TIME_MAX: Duration = Duration::from_secs(1);
 /// The pause after a conflict, so that rival instances do not keep each other busy.
 const CONFLICT_DELAY: Duration = Duration::from_millis(50);
 const ERROR_CHARACTERS_MAX: usize = 1_000;
@@ -56,14 +60,24 @@ impl Host {
         let oldest = head.messages.first()?;
         let reading = match reading {
             Ok(reading) => reading,
-            Err(reason) => return self.postpone(&queue, oldest, &reason, Duration::ZERO).await,
+            Err(reason) => return self.refuse_message(key, &queue, oldest, &reason).await,
         };
 
+        let mut queued = instance.activity.enqueue(head.length);
         let mut handled = Vec::new();
         let mut refused = None;
+        let mut handling_time = Duration::ZERO;
         for message in &head.messages {
+            if handling_time >= HANDLING_TIME_MAX {
+                break;
+            }
             match self.handle_message(&instance, &reading, message).await {
-                Ok(Some(call)) => handled.push(call),
+                Ok(Some(call)) => {
+                    queued.pop();
+                    self.meter.record_message(call.took);
+                    handling_time += call.took;
+                    handled.push(call);
+                }
                 Ok(None) => break,
                 Err(refusal) => {
                     refused = Some((message, refusal));
@@ -79,15 +93,13 @@ impl Host {
                 Ok(_) => {}
                 Err(DurableError::NotApplied(_)) if response.should_repeat => return Some(CONFLICT_DELAY),
                 Err(DurableError::Handler(error) | DurableError::NotApplied(error)) => {
-                    return self.postpone(&queue, message, &error, call.took).await;
+                    return self.postpone(key, &queue, message, &error, call.took).await;
                 }
-                Err(error) => return self.postpone(&queue, message, &error.to_string(), call.took).await,
+                Err(error) => return self.postpone(key, &queue, message, &error.to_string(), call.took).await,
             }
         }
         match refused {
-            Some((message, Refusal::NotApplied(reason))) => {
-                self.postpone(&queue, message, &reason, Duration::ZERO).await
-            }
+            Some((message, Refusal::NotApplied(reason))) => self.refuse_message(key, &queue, message, &reason).await,
             Some(_) => None,
             None => has_more.then_some(Duration::ZERO),
         }
@@ -119,19 +131,35 @@ impl Host {
             return Ok(None);
         }
         let began = Instant::now();
-        let job = Job { request, cause: Cause::Message { id: message.id, read: reading.read.clone() } };
+        let cause = Cause::Message { id: message.id, read: reading.read.clone() };
+        let job = Job { request, cause, span: spans::handle(self.name(), &instance.key, &self.shared().context.name) };
         let (returned, response) = instance.clone().start(turn, job);
         let _ = returned.await;
         Ok(Some(Handled { response, took: began.elapsed() }))
     }
 
+    /// Postpones a message whose handler cannot run.
+    async fn refuse_message(&self, key: &Key, queue: &QueueId, row: &StoredMessage, reason: &str) -> Option<Duration> {
+        self.meter.record_message(Duration::ZERO);
+        self.postpone(key, queue, row, reason, Duration::ZERO).await
+    }
+
     /// Logs and records a failure. Returns the delay of the retry.
-    async fn postpone(&self, queue: &QueueId, row: &StoredMessage, error: &str, took: Duration) -> Option<Duration> {
+    async fn postpone(
+        &self,
+        key: &Key,
+        queue: &QueueId,
+        row: &StoredMessage,
+        error: &str,
+        took: Duration,
+    ) -> Option<Duration> {
         let context = &self.shared().context;
         let delay_ms = whole_ms(retry_delay(row.failures, took, context.rng().random()));
         let retry_in = Duration::from_millis(delay_ms);
         let error: String = error.chars().filter(|character| *character != '\0').take(ERROR_CHARACTERS_MAX).collect();
         let QueueId { actor, id, name: from } = queue;
+        self.meter.record_message_error(key, &error);
+        self.backlog().failed(context.uptime(), key, from, &FailedAttempt { row, error: &error, took, retry_in });
         let failures = row.failures.saturating_add(1);
         let text = "a message or a timer has failed, and will be retried";
         // Each message is logged once, so that one which keeps failing hides no other.

@@ -9,7 +9,7 @@ use super::{
     queries::{Cursor, Page},
 };
 use crate::{
-    app::key_actors::{Payload, ReplyKind, Route, Unanswered},
+    app::key_actors::{Payload, Protocol, ReplyKind, Route, Unanswered},
     client::Client,
     core::services::change::MessageId,
     key::Key,
@@ -17,8 +17,8 @@ use crate::{
 
 /// A handle to a [`Durable`] actor, which need not exist yet. Cheap to clone.
 pub struct DurableHandle<D> {
-    client: Client,
-    key: Result<Key, String>,
+    pub(crate) client: Client,
+    pub(crate) key: Result<Key, String>,
     actor: PhantomData<fn() -> D>,
 }
 
@@ -56,7 +56,7 @@ impl<D: Durable> DurableHandle<D> {
     /// See [`InspectError`].
     pub async fn pending(&self, after: Option<Cursor>) -> Result<Page<PendingMessage>, InspectError> {
         let actors = self.client.durable_actors::<D>();
-        let key = self.key.as_ref().map_err(|reason| actors.error(reason))?;
+        let key = self.key.as_ref().map_err(|reason| actors.invalid(reason))?;
         actors.pending_at(key, after).await
     }
 
@@ -66,7 +66,7 @@ impl<D: Durable> DurableHandle<D> {
     /// See [`InspectError`]. It may have been deleted all the same.
     pub async fn discard(&self, message: MessageId) -> Result<bool, InspectError> {
         let actors = self.client.durable_actors::<D>();
-        let key = self.key.clone().map_err(|reason| actors.error(reason))?;
+        let key = self.key.clone().map_err(|reason| actors.invalid(reason))?;
         actors.discard_at(key, message).await
     }
 
@@ -80,8 +80,16 @@ impl<D: Durable> DurableHandle<D> {
             classify: kind_of::<D::Reply>,
         };
         let response = route.ask(Payload::new(request)).await.map_err(classify)?;
-        response.downcast::<Response<D::Reply>>().result
+        response.downcast::<Response<D::Reply>>().result.map_err(|error| with_actor(error, route.protocol, key))
     }
+}
+
+/// Makes an error of the host name the actor. That of a handler stays as the application has written it.
+fn with_actor(mut error: DurableError, protocol: &Protocol, key: &Key) -> DurableError {
+    if let DurableError::NotApplied(reason) | DurableError::Unknown(reason) = &mut error {
+        protocol.name_actor(key, reason);
+    }
+    error
 }
 
 fn classify(unanswered: Unanswered) -> DurableError {

@@ -22,12 +22,12 @@ use super::{
 use crate::{
     app::{
         key_actors::Intake,
-        services::{CurrentGroup, Home},
+        services::{CurrentGroup, Home, meter::Meter},
     },
     client::Client,
     core::{
         membership::MemberState,
-        services::{Group, IdleTable, Rivalry, deliveries::Deliveries},
+        services::{Group, IdleTable, Rivalry, backlog::Backlog, deliveries::Deliveries},
     },
     key::Key,
     runtime::Shared,
@@ -40,7 +40,9 @@ pub(super) struct Host {
     pub(super) behavior: Arc<dyn Behavior>,
     pub(super) monitor: Arc<Monitor>,
     pub(super) sender: Arc<Sender>,
-    pub(super) deliveries: Mutex<Deliveries>,
+    pub(super) meter: Arc<Meter>,
+    deliveries: Mutex<Deliveries>,
+    backlog: Mutex<Backlog>,
     pub(super) intake: Arc<Intake>,
     pub(super) warnings: Warnings,
     /// Notified when the last instance has ended.
@@ -109,7 +111,9 @@ impl Host {
         Self {
             sender: Arc::new(Sender::new(Client::new(home.shared.clone()), settings.protocol, monitor.clone())),
             monitor,
+            meter: Meter::new(home.shared.clone()),
             deliveries: Mutex::default(),
+            backlog: Mutex::default(),
             intake: Intake::new(home.shared.clone(), name),
             group: CurrentGroup::new(&home.shared, settings.protocol.service_id()),
             warnings: Warnings::default(),
@@ -200,6 +204,14 @@ impl Host {
         group.hosts(key).next() == Some(group.view.me())
             && !shared.context.services.departing.is_cancelled()
             && !shared.lifecycle.awaits_gossip(&group.view)
+    }
+
+    pub(super) fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
+        self.deliveries.lock().expect("no panic under this lock")
+    }
+
+    pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().expect("no panic under this lock")
     }
 
     pub(super) fn group(&self) -> Arc<Group> {

@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{reply::Call, state::State, store::StateId};
 use crate::{
+    app::services::meter::Activity,
     client::Barrier,
     core::services::{
         change::RowSet,
@@ -23,6 +24,7 @@ pub(super) struct Instance {
     /// The queue of calls, first come first served.
     turn: Arc<tokio::sync::Mutex<Slot>>,
     pub(super) gates: DeliveryGates,
+    pub(super) activity: Arc<Activity>,
     /// The number of calls that wait for their turn.
     waiting: watch::Sender<usize>,
     commits: Mutex<Commits<Call>>,
@@ -95,6 +97,7 @@ impl Instance {
             moved: CancellationToken::new(),
             turn: Arc::new(tokio::sync::Mutex::new(slot)),
             gates: DeliveryGates::default(),
+            activity: Arc::default(),
             waiting: watch::Sender::new(0),
             commits: Mutex::new(commits),
             generation,

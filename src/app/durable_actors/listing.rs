@@ -12,13 +12,16 @@ use tokio::time::Instant;
 
 use super::{
     definition::Durable,
-    queries::{Cursor, Discard, ListIds, ListPending, Page},
-    record::decode_message,
+    queries::{Cursor, Discard, ListIds, ListPending, Page, ReadState, StateRow},
+    record::{OldState, decode_message},
 };
 use crate::{
-    app::services::{
-        Retry,
-        calls::{self, Address, Call, WhenFull},
+    app::{
+        encoding::json,
+        services::{
+            Retry,
+            calls::{self, Address, Call, WhenFull},
+        },
     },
     client::Client,
     core::{
@@ -40,7 +43,7 @@ pub struct DurableActors {
     name: String,
 }
 
-/// The id of a durable actor. It prints as its JSON.
+/// The id of an actor. That of a durable one prints as its JSON, and that of a key actor as its [unescaped](Key::unescape) key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ActorId(String);
 
@@ -80,7 +83,8 @@ pub enum MessageSource {
     Timer(String),
 }
 
-/// No host has answered a request of [`DurableActors`], or its store has failed or lacks the tables. The request can be repeated.
+/// No host has answered a request of [`DurableActors`], its store has failed or lacks the tables, or the request is
+/// invalid. It can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot access the actors of {actor}: {reason}")]
 #[non_exhaustive]
@@ -89,13 +93,15 @@ pub struct InspectError {
     pub actor: String,
     /// What has failed.
     pub reason: String,
+    /// Whether the request itself is wrong, so that repeating it does not help.
+    pub is_invalid: bool,
 }
 
 impl Client {
     /// Returns a handle that lists the actors of type `D` and their pending messages.
     #[must_use]
     pub fn durable_actors<D: Durable>(&self) -> DurableActors {
-        DurableActors { client: self.clone(), name: D::NAME.to_owned() }
+        DurableActors::named(self.clone(), D::NAME.to_owned())
     }
 }
 
@@ -126,24 +132,36 @@ impl DurableActors {
         self.discard_at(key, message.id).await
     }
 
-    pub(super) async fn discard_at(&self, key: Key, message: MessageId) -> Result<bool, InspectError> {
+    pub(crate) fn named(client: Client, name: String) -> Self {
+        Self { client, name }
+    }
+
+    pub(crate) async fn read_state(&self, key: Key) -> Result<StateRow, InspectError> {
+        self.call(key, ReadState).await
+    }
+
+    pub(crate) async fn discard_at(&self, key: Key, message: MessageId) -> Result<bool, InspectError> {
         self.call(key, Discard(message)).await
     }
 
-    pub(super) async fn pending_at(
+    pub(crate) async fn pending_at(
         &self,
         key: &Key,
         after: Option<Cursor>,
     ) -> Result<Page<PendingMessage>, InspectError> {
         let after = after.unwrap_or_else(|| Cursor::at(key.unescape().into_owned()));
         if after.id != key.unescape() {
-            return Err(self.error("the cursor belongs to another listing"));
+            return Err(self.invalid("the cursor belongs to another listing"));
         }
         self.list(ListPending { after, is_of_one_actor: true }).await
     }
 
-    pub(super) fn error(&self, reason: impl fmt::Display) -> InspectError {
-        InspectError { actor: self.name.clone(), reason: reason.to_string() }
+    pub(crate) fn error(&self, reason: impl fmt::Display) -> InspectError {
+        InspectError { actor: self.name.clone(), reason: reason.to_string(), is_invalid: false }
+    }
+
+    pub(crate) fn invalid(&self, reason: impl fmt::Display) -> InspectError {
+        InspectError { is_invalid: true, ..self.error(reason) }
     }
 
     async fn list(&self, call: ListPending) -> Result<Page<PendingMessage>, InspectError> {
@@ -199,6 +217,10 @@ fn any_key() -> Key {
 }
 
 impl ActorId {
+    pub(crate) fn of(key: &Key) -> Self {
+        Self(key.unescape().into_owned())
+    }
+
     /// Decodes it.
     ///
     /// # Errors
@@ -221,6 +243,14 @@ impl PendingMessage {
     /// It is no `R`, or has a field that `R` lacks.
     pub fn request<R: Serialize + DeserializeOwned>(&self) -> anyhow::Result<R> {
         decode_message(&self.body).map_err(anyhow::Error::msg)
+    }
+
+    /// Returns its request as JSON, whatever its type.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    pub fn request_json(&self) -> anyhow::Result<serde_json::Value> {
+        json::of(OldState::parse(&self.body)?.encoded()).map_err(anyhow::Error::msg)
     }
 
     fn new(place: Cursor, row: StoredMessage) -> Self {

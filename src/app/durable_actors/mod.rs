@@ -12,6 +12,7 @@
 // | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
 // | `outbox`, `wake`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
 // | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
+// | `report` | what operators see |
 // | `moves` | who runs an actor while the hosts change |
 // | `monitor` | requests to the store, and whether that works |
 // | `memory`, `sqlite`, `postgres` | our stores |
@@ -33,6 +34,7 @@ mod postgres;
 mod queries;
 mod record;
 mod reply;
+mod report;
 mod run;
 mod service;
 #[cfg(feature = "sqlite")]

@@ -15,7 +15,7 @@ use tokio::{
     sync::Notify,
     time::{sleep, timeout},
 };
-use tracing::{info, warn};
+use tracing::{Instrument, info, warn};
 
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
@@ -25,12 +25,14 @@ use crate::{
         services::{
             Group, Rejection, StoreHealth,
             change::{Change, StateChange},
+            report::{DurableReport, Outage},
+            statistics::Failures,
         },
     },
     key::NodeName,
     provider::BoxError,
     runtime::Shared,
-    util::single_flight::SingleFlight,
+    util::{single_flight::SingleFlight, trace},
 };
 
 /// The id and the expected version of a check's requests. The write always conflicts.
@@ -67,6 +69,11 @@ struct Status {
     readable: Option<StateId>,
     /// Whether a write has returned a lower version than it has replaced, which a store may do.
     has_unordered_versions: bool,
+    /// The latest error of a check, if it may quote a row of the application.
+    private_error: Option<String>,
+    saves: u64,
+    conflicts: u64,
+    errors: Failures,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,7 +113,7 @@ impl Monitor {
     }
 
     pub(super) async fn load(&self, id: &StateId) -> Result<Stored, String> {
-        let stored = self.request(self.store.load(id)).await?;
+        let stored = self.request(self.store.load(id)).instrument(trace::span_within!("load")).await?;
         self.status().readable = Some(id.clone());
         Ok(stored)
     }
@@ -148,6 +155,38 @@ impl Monitor {
                     .commit(id, expected, change)
                     .await
             }
+        }
+    }
+
+    /// Counts a round, which is a save or only confirms the version.
+    pub(super) fn record_round(&self, id: &StateId, is_save: bool, error: Option<&SaveError>) {
+        match error {
+            None => {
+                let mut status = self.status();
+                status.saves += u64::from(is_save);
+                status.errors.succeeded();
+            }
+            Some(SaveError::Conflict) => self.status().conflicts += 1,
+            Some(error) => self.record_error(id, &error.to_string()),
+        }
+    }
+
+    /// Counts a state that could not be loaded or saved.
+    pub(super) fn record_error(&self, id: &StateId, error: &str) {
+        self.status().errors.record(self.shared.context.uptime(), 1, &id.id, error);
+    }
+
+    /// Adds the store's figures to `report`.
+    pub(super) fn report(&self, now: Duration, report: DurableReport) -> DurableReport {
+        let status = self.status();
+        let is_private = status.health.failure() == status.private_error.as_deref();
+        DurableReport {
+            saves: status.saves,
+            conflicts: status.conflicts,
+            store_errors: status.errors.count,
+            store_error: status.errors.latest(now),
+            outage: status.health.failure().map(|error| Outage { error: Some(error.to_owned()), is_private }),
+            ..report
         }
     }
 
@@ -274,7 +313,10 @@ impl Monitor {
                 warn!(actor = self.actor, reason, "the store fails; this node hosts the type only if no other one can");
                 self.suspected.notify_one();
             }
-            None if was_failing => info!(actor = self.actor, "the store works again"),
+            None if was_failing => {
+                info!(actor = self.actor, "the store works again");
+                status.errors.succeeded();
+            }
             _ => {}
         }
         self.checked.notify_one();
@@ -298,8 +340,11 @@ impl Monitor {
         let id = StateId { actor: self.actor, id: CHECK_ID.to_owned() };
         let limit = self.check_limit();
         if let Err(reason) = within(limit, self.store.version(&id)).await {
-            let readable = self.status().readable.clone().ok_or(reason)?;
-            return within(limit, self.store.version(&readable)).await.map(drop);
+            let readable = self.status().readable.clone().ok_or(reason.as_str())?;
+            let Err(error) = within(limit, self.store.version(&readable)).await else { return Ok(()) };
+            // An error that two rows share quotes neither.
+            self.status().private_error = (error != reason).then(|| error.clone());
+            return Err(error);
         }
         let write = async {
             match self.store.save(&id, CHECK_VERSION, Bytes::new()).await {

@@ -1,12 +1,14 @@
-//! The calls that list a type's actors and messages, or discard a message. A host answers them from its store, and starts no actor.
+//! The calls that list a type's actors and messages, read a state, or discard a message. A host answers them from its store, and starts no actor.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
     host::Host,
     monitor::Unfit,
+    record::OldState,
     store::{MessageStore, StateId},
 };
 use crate::{
@@ -26,7 +28,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 /// The place after which a listing continues. The default is its start. It can be serialized, and stays valid.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    pub(super) id: String,
+    pub(crate) id: String,
     pub(super) queue: String,
     position: u64,
 }
@@ -55,6 +57,24 @@ pub(super) struct ListPending {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Discard(pub(super) MessageId);
 
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadState;
+
+/// The reply to [`ReadState`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StateRow {
+    pub(crate) version: u64,
+    /// The version of the type that has saved it, and the encoded value.
+    pub(crate) state: Option<(u16, Bytes)>,
+    /// Whether the store has the tables for messages.
+    pub(crate) has_messages: bool,
+}
+
+impl Call for ReadState {
+    type Reply = Result<StateRow, String>;
+    const METHOD: &'static str = "state";
+}
+
 impl Call for ListIds {
     type Reply = Result<Page<String>, String>;
     const METHOD: &'static str = "ids";
@@ -70,9 +90,15 @@ impl Call for Discard {
     const METHOD: &'static str = "discard";
 }
 
+impl<T> Page<T> {
+    pub(crate) fn empty() -> Self {
+        Self { items: Vec::new(), next: None }
+    }
+}
+
 impl Cursor {
     /// Returns the place after the actor `id` among the ids, and before its messages.
-    pub(super) fn at(id: String) -> Self {
+    pub(crate) fn at(id: String) -> Self {
         Self { id, ..Self::default() }
     }
 }
@@ -84,6 +110,16 @@ impl Host {
         let items = self.monitor.request(self.monitor.extension()?.ids(&after, PAGE_IDS_MAX)).await?;
         let next = items.get(PAGE_IDS_MAX - 1).cloned().map(Cursor::at);
         Ok(Page { items, next })
+    }
+
+    pub(super) async fn on_read_state(self: Arc<Self>, key: Key, _: ReadState) -> Result<StateRow, String> {
+        self.check_store().await?;
+        let stored = self.monitor.load(&StateId::of(self.name(), &key)).await?;
+        let record = stored.state.as_deref().map(OldState::parse).transpose();
+        let record = record.map_err(|error| format!("the row is no state of a durable actor: {error}"))?;
+        let encoded = |record: &OldState| self.behavior.readable(record).unwrap_or_else(|| record.encoded().clone());
+        let state = record.map(|record| (record.version(), encoded(&record)));
+        Ok(StateRow { version: stored.version, state, has_messages: self.monitor.messages().is_ok() })
     }
 
     pub(super) async fn on_list_pending(
@@ -117,6 +153,7 @@ impl Host {
             instance.commits().void_reads();
         }
         if result == Ok(true) {
+            self.backlog().discarded(&key, message);
             tracing::info!(actor = self.name(), id = &*key.unescape(), message_id = %message, "a message was discarded");
         }
         result

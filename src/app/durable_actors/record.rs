@@ -63,6 +63,11 @@ impl OldState {
         encodings.any(|again| value::contains(&again, &self.state))
     }
 
+    /// Returns the encoded value.
+    pub(super) fn encoded(&self) -> &Bytes {
+        &self.state
+    }
+
     pub(super) fn parse(record: &[u8]) -> anyhow::Result<Self> {
         Ok(ciborium::from_reader(record)?)
     }

@@ -1,6 +1,7 @@
 //! A call between its handler and its reply, and what it is told if its [round](crate::core::services::commits) fails.
 
 use tokio::sync::oneshot;
+use tracing::Span;
 
 use super::{
     definition::{DurableError, Response},
@@ -15,6 +16,7 @@ pub(super) struct Call {
     pub(super) effect: Effect,
     /// Whether its handler may run again after a conflict, or a save with an unknown outcome.
     pub(super) is_repeatable: bool,
+    pub(super) span: Span,
 }
 
 pub(super) enum Effect {

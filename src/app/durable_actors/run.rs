@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::{sync::oneshot, time::sleep};
-use tracing::{debug, warn};
+use tracing::{Instrument, Span, debug, error, warn};
 
 use super::{
     definition::{Context, DurableError, Response},
@@ -16,12 +16,13 @@ use super::{
     store::SaveError,
 };
 use crate::{
-    app::services::{deadlock::Task, isolated},
+    app::services::{deadlock::Task, is_panic, isolated, spans},
     client::{Barrier, Client},
     core::services::{
         change::Change,
         commits::{Admitted, Round},
     },
+    util::trace,
 };
 
 impl InUse {
@@ -50,15 +51,17 @@ impl InUse {
         let slot = &mut *turn;
         let (state, epoch) = slot.state.as_mut().expect("a call is admitted only with a state");
         let client = Client::new(host.shared().clone()).behind(slot.last_change.clone());
-        let Job { request, cause } = job;
+        let Job { request, cause, span } = job;
         let (message_id, basis) = cause.message().unzip();
         let outbox = Outbox::new(host.sender.clone(), self.key.clone());
         let context = Context::new(client, self.key.clone(), host.home.resources.clone(), outbox, message_id);
         let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
         let is_plain_call = matches!(cause, Cause::Call);
+        let busy = self.activity.begin_handler(host.shared().context.uptime());
+        let handler = task.run(isolated(state.apply(&*host.behavior, request, &cause, &context)));
         let applied = tokio::select! {
             biased;
-            applied = task.run(isolated(state.apply(&*host.behavior, request, &cause, &context))) => applied,
+            applied = handler.instrument(spans::actor(&span, host.name(), &self.key)).instrument(span.clone()) => applied,
             reason = self.overdue(&cause) => {
                 // A shutdown is no outcome of the request, so the next host handles that again.
                 if !is_plain_call && host.shared().context.services.departing.is_cancelled() {
@@ -71,10 +74,14 @@ impl InUse {
                 Err(reason)
             }
         };
+        drop(busy);
         slot.state_bytes = state.memory_bytes(&*host.behavior);
         let (result, change) = match applied {
             Ok((reply, change)) => (Ok(reply), change),
             Err(error) => {
+                if is_panic(&error) {
+                    error!(actor = host.name(), id = self.id.id, error, "a handler has panicked; its call is undone");
+                }
                 let mut change = Change::default();
                 cause.record(Err(error.clone()), &mut change);
                 (Err(DurableError::Handler(error)), change)
@@ -88,7 +95,7 @@ impl InUse {
             slot.last_change = barrier;
             effect = Effect::Change(opener);
         }
-        let call = Call { port, result, effect, is_repeatable };
+        let call = Call { port, result, effect, is_repeatable, span };
         let needs_check = host.settings.confirms_reads || !is_plain_call;
         if !needs_check && change.is_none() && self.commits().is_saved(*epoch) {
             call.reply();
@@ -123,22 +130,29 @@ impl InUse {
             sleep(handoff_timeout).await;
             format!("the handler was cancelled, because it delayed its node's shutdown for over {handoff_timeout:?}")
         };
-        let reason = tokio::select! {
+        let mut reason = tokio::select! {
             biased;
             reason = blocks_calls => reason,
             reason = blocks_shutdown => reason,
         };
         warn!(actor, id, reason, "a call is undone, but not the calls that it has made");
+        self.host.settings.protocol.name_actor(&self.key, &mut reason);
         reason
     }
 
     /// Carries out a round, and returns the next one.
     async fn commit(&self, round: Round<Call>) -> Option<Round<Call>> {
         let Round { expected, change, calls } = round;
-        match self.host.monitor.commit(&self.id, expected, change.as_deref()).await {
+        let spans = round_spans(&calls, change.is_some());
+        let span = spans.first().cloned().unwrap_or_else(Span::none);
+        let result = self.host.monitor.commit(&self.id, expected, change.as_deref()).instrument(span).await;
+        drop(spans);
+        self.host.monitor.record_round(&self.id, change.is_some(), result.as_ref().err());
+        match result {
             Ok(committed) => {
                 let next = self.commits().succeeded(committed.version);
                 if let Some(change) = &change {
+                    self.host.backlog().saved(&self.key, change);
                     self.host.announce_rows(&self.key, change, &committed.lengths);
                 }
                 calls.into_iter().for_each(Call::reply);
@@ -167,4 +181,14 @@ impl InUse {
             None => debug!(actor, id, %error, "a durable actor has to load its state again"),
         }
     }
+}
+
+/// Returns a span for a round in the trace of each of its calls. The store's own spans go below the first.
+fn round_spans(calls: &[Call], is_save: bool) -> Vec<Span> {
+    let traced = calls.iter().filter(|call| !call.span.is_disabled());
+    let span = |call: &Call| match is_save {
+        true => call.span.in_scope(|| trace::span!("save", calls = calls.len())),
+        false => call.span.in_scope(|| trace::span!("confirm", calls = calls.len())),
+    };
+    traced.map(span).collect()
 }

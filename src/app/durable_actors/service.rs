@@ -66,6 +66,8 @@ impl Service for DurableType {
         let handlers = serve(handlers, service, &self.link, Host::on_list_ids);
         let handlers = serve(handlers, service, &self.link, Host::on_list_pending);
         let handlers = serve(handlers, service, &self.link, Host::on_discard);
+        let handlers = serve(handlers, service, &self.link, Host::on_describe);
+        let handlers = serve(handlers, service, &self.link, Host::on_read_state);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
         let handlers = serve(handlers, service, &self.link, Host::on_settled);
         let handlers = serve(handlers, service, &self.link, Host::on_offer);
@@ -76,6 +78,7 @@ impl Service for DurableType {
         let context = home.shared.context.clone();
         let host = Arc::new(Host::new(home, self.settings, self.behavior, self.store));
         let _ = self.link.set(Arc::downgrade(&host));
+        context.services.add_reporter(host.settings.protocol.service_id(), Arc::downgrade(&host));
         context.spawn(context.services.holders.track_future(host.clone().finish_on_departure()));
         context.spawn(async move {
             futures::join!(

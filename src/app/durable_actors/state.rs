@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use tracing::Span;
 
 use super::{
     behavior::Behavior,
@@ -22,6 +23,8 @@ use crate::{
 pub(super) struct Job {
     pub(super) request: Payload,
     pub(super) cause: Cause,
+    /// Its part of a trace.
+    pub(super) span: Span,
 }
 
 pub(super) enum Cause {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,10 +17,7 @@ use crate::{
         services::calls::{self, Address, Call, WhenFull},
     },
     client::Client,
-    core::services::{
-        change::{Change, QueueId},
-        deliveries::Deliveries,
-    },
+    core::services::change::{Change, QueueId},
     key::{Key, NodeName},
 };
 
@@ -135,19 +132,22 @@ impl Host {
             let result = match self.monitor.messages() {
                 Ok(store) if is_host => self.poll(store).await,
                 Err(reason) if is_host && others_have_messages && self.monitor.is_identified() => Err(reason),
-                _ => Ok(()),
+                _ => Ok(None),
             };
-            if let Err(error) = result {
-                self.log_failed_poll(&error);
+            if let Err(error) = &result {
+                self.log_failed_poll(error);
             }
+            self.update_backlog(result.unwrap_or_default());
             let changed = self.shared().lookup.view.wait_for(|_| self.group().placement != group.placement);
             let _ = timeout(POLL_INTERVAL, changed).await;
         }
     }
 
-    /// Reads all due entries of the type, a page at a time, and wakes those of this host.
-    async fn poll(self: &Arc<Self>, store: &dyn MessageStore) -> Result<(), String> {
+    /// Reads all due entries of the type, a page at a time, and wakes those of this host. Returns the actor whose message has been due
+    /// for longest, and that time.
+    async fn poll(self: &Arc<Self>, store: &dyn MessageStore) -> Result<Option<(Key, Duration)>, String> {
         let mut after = None;
+        let mut oldest: Option<(Key, Duration)> = None;
         loop {
             let began = Instant::now();
             let mut page = self.monitor.request(store.due(self.name(), after.as_ref(), POLL_ROWS_MAX)).await?;
@@ -156,18 +156,31 @@ impl Host {
             for due in page.iter().filter(|due| due.overdue_ms >= Some(delay_ms)) {
                 if let Some(key) = Key::escape(&due.queue.id).ok().filter(|key| self.is_here(&group, key)) {
                     self.wake(&key, due.queue.name.clone());
+                    let age = Duration::from_millis(due.overdue_ms.unwrap_or_default());
+                    if oldest.as_ref().is_none_or(|(_, known)| age > *known) {
+                        oldest = Some((key, age));
+                    }
                 }
             }
             if page.len() < POLL_ROWS_MAX {
-                return Ok(());
+                return Ok(oldest);
             }
             after = page.pop();
             // This leaves the database time for the deliveries.
             sleep(began.elapsed()).await;
             while self.deliveries().is_crowded() {
+                self.update_backlog(oldest.clone());
                 sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    fn update_backlog(&self, oldest_due: Option<(Key, Duration)>) {
+        let now = self.shared().context.uptime();
+        let group = self.group();
+        let mut backlog = self.backlog();
+        backlog.polled(oldest_due);
+        backlog.prune(now, |key| self.is_here(&group, key), |key, queue| self.deliveries().contains(key, queue));
     }
 
     /// Finds out when the queues that are nearly full have room again, for as long as the node runs.
@@ -211,10 +224,6 @@ impl Host {
             Some(times) => warn!(actor, error, times, "cannot read the due messages and timers"),
             None => debug!(actor, error, "cannot read the due messages and timers"),
         }
-    }
-
-    fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
-        self.deliveries.lock().expect("no panic under this lock")
     }
 }
 

@@ -5,6 +5,7 @@
 //! | `value` | cached values, and the state of actors |
 //! | `message` | requests and replies |
 //! | `format` | CBOR and JSON |
+//! | `json` | any value as JSON, for operators |
 //! | `round_trip` | whether a format keeps a value |
 //! | `digest` | whether two values are the same |
 //! | `fields` | which fields a value's type knows |
@@ -17,6 +18,7 @@
 pub(crate) mod digest;
 pub(crate) mod fields;
 mod format;
+pub(crate) mod json;
 mod maps;
 pub(crate) mod message;
 pub(crate) mod needed;

@@ -275,7 +275,8 @@ impl Driver {
             }
         }
         let activation = Activation::new(self.key.clone(), grant.fence, memory, Client::new(self.shared().clone()));
-        Instance::start(&self.host.home, self.host.behavior.clone(), activation).await
+        let activity = self.entry(|entry| entry.activity.clone());
+        Instance::start(&self.host.home, self.host.behavior.clone(), activation, activity).await
     }
 
     /// Admits callers until the instance ends or has to. Returns what it leaves to a successor.

@@ -15,7 +15,7 @@ use crate::{
 
 /// A handle to the actor of a key, which need not be running. Cheap to clone.
 pub struct KeyActorHandle<A> {
-    client: Client,
+    pub(crate) client: Client,
     key: Key,
     actor: PhantomData<fn() -> A>,
 }

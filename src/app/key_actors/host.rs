@@ -15,7 +15,10 @@ use tracing::warn;
 
 use super::{behavior::Behavior, instance::Instance, intake::Intake, protocol::Protocol, surrendered::Surrendered};
 use crate::{
-    app::services::{CurrentGroup, Home},
+    app::services::{
+        CurrentGroup, Home,
+        meter::{Activity, Meter},
+    },
     core::membership::MemberState,
     core::services::{
         Group, Silences,
@@ -39,6 +42,7 @@ pub(super) struct Host {
     pub(super) protocol: &'static Protocol,
     pub(super) behavior: Arc<dyn Behavior>,
     pub(super) intake: Arc<Intake>,
+    pub(super) meter: Arc<Meter>,
     /// Whether the actors hand over any state.
     pub(super) has_state: bool,
     pub(super) claims: Semaphore,
@@ -62,6 +66,7 @@ pub(super) struct Host {
 pub(super) struct Entry {
     pub(super) slot: Slot,
     pub(super) instance: Option<Arc<Instance>>,
+    pub(super) activity: Arc<Activity>,
     /// The callers that wait for an instance to start.
     pub(super) callers: Vec<oneshot::Sender<Located>>,
     /// Wakes the driver.
@@ -100,6 +105,7 @@ impl Host {
             silences: Silences::new(protocol.service_id().name, grace, group.load(&home.shared)).into(),
             group,
             intake: Intake::new(home.shared.clone(), protocol.name()),
+            meter: Meter::new(home.shared.clone()),
             urgent_claims: Semaphore::new(CONCURRENT_MOVES),
             claimed: AtomicU64::new(0),
             handed_off: Notify::new(),
@@ -149,7 +155,7 @@ impl Host {
 
     pub(super) fn report_death(&self, node: &NodeName) {
         warn!(actor = self.protocol.name(), %node, "a host has died; the state of its actors is lost, unless it returns");
-        self.home.shared.context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
+        self.meter.record_dead_host(node);
     }
 
     /// Returns this node's vote on a key that it does not have.
@@ -161,7 +167,7 @@ impl Host {
     pub(super) fn report_loss(&self, key: &Key, reason: &str) {
         if self.has_state {
             warn!(actor = self.protocol.name(), %key, reason, "an actor's state is lost");
-            self.home.shared.context.services.actor_state_losses.fetch_add(1, Ordering::Relaxed);
+            self.meter.record_loss(key, reason);
         }
     }
 
@@ -204,7 +210,14 @@ impl Host {
             let changed = Arc::<Notify>::default();
             let driver = (self.drive)(self.clone(), key.clone(), changed.clone());
             shared.context.spawn(shared.context.services.holders.track_future(driver));
-            Entry { slot: Slot::default(), instance: None, callers: Vec::new(), changed, turn: None }
+            Entry {
+                slot: Slot::default(),
+                instance: None,
+                activity: Arc::default(),
+                callers: Vec::new(),
+                changed,
+                turn: None,
+            }
         }))
     }
 

@@ -15,6 +15,7 @@ use tokio::{
     task::JoinHandle,
     time::Instant,
 };
+use tracing::Span;
 
 use super::{
     actor::Activation,
@@ -24,7 +25,7 @@ use super::{
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::services::{Home, deadlock::Task},
+    app::services::{Home, deadlock::Task, meter::Activity, spans},
     provider::BoxError,
 };
 
@@ -60,11 +61,14 @@ impl Instance {
         home: &Home,
         behavior: Arc<dyn Behavior>,
         activation: Activation<Payload>,
+        activity: Arc<Activity>,
     ) -> Result<(Arc<Self>, JoinHandle<()>), BoxError> {
         let progress = watch::Sender::default();
         let task = Task::new(&home.shared, &home.waits, behavior.protocol().task_id(&activation.key));
         let ending = Arc::new(Mutex::new(Ending { state: None, is_over: false, dropped: 0 }));
-        let recorder = Recorder { ending: ending.clone(), task, progress: progress.clone() };
+        let span = spans::actor(&Span::none(), behavior.protocol().name(), &activation.key);
+        let shared = home.shared.clone();
+        let recorder = Recorder { ending: ending.clone(), task, progress: progress.clone(), shared, activity, span };
         let (actor, ended) = match behavior.spawn(recorder, activation, home.supervisor.clone()).await {
             Err(SpawnErr::StartupFailed(error)) => return Err(error),
             spawned => spawned?,
@@ -73,8 +77,8 @@ impl Instance {
         Ok((Arc::new(Self { actor, behavior, progress, ending, turn: tokio::sync::Mutex::default(), used }), ended))
     }
 
-    /// Waits until the actor is free, and delivers `request`. Returns `None` if the instance stops first.
-    pub(super) async fn deliver(&self, request: Payload) -> Option<Delivery> {
+    /// Waits until the actor is free, and delivers `request`, whose handler runs in `span`. Returns `None` if the instance stops first.
+    pub(super) async fn deliver(&self, request: Payload, span: Span) -> Option<Delivery> {
         let _turn = self.turn.lock().await;
         let mut progress = self.progress.subscribe();
         progress.wait_for(|progress| !progress.is_pending || progress.is_closed).await.ok()?;
@@ -87,6 +91,7 @@ impl Instance {
         self.progress.send_modify(|progress| {
             if !progress.is_closed && self.behavior.send(&self.actor, message) {
                 progress.is_pending = true;
+                progress.request_span = Some(span);
                 started_before = Some(progress.started);
             }
         });

@@ -9,12 +9,16 @@ use crate::{
     core::services::{
         Participant, Testimony,
         handoff::{Verdict, Vote},
+        statistics::ActorLoad,
     },
-    key::NodeName,
+    key::{Key, NodeName},
 };
 
 /// The start of the error for a call that a host refuses, because too many wait.
 pub(crate) const TOO_MANY_CALLS: &str = "too many calls wait for this node's actors";
+
+/// The most keys in the reply to [`ListKeys`].
+pub(crate) const KEYS_LISTED: usize = 1_000;
 
 /// A JSON message under the actor type's own name. Release 0.3.0 knows the first three variants, and 0.5.0 four.
 #[derive(Clone, Serialize, Deserialize)]
@@ -54,6 +58,34 @@ pub(crate) struct Withdraw(pub(crate) CallId);
 impl Call for Withdraw {
     type Reply = ();
     const METHOD: &'static str = "withdraw";
+}
+
+/// Asks a host of either kind what one actor is doing.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Describe;
+
+impl Call for Describe {
+    type Reply = Description;
+    const METHOD: &'static str = "describe";
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Description {
+    pub(crate) is_durable: bool,
+    pub(crate) is_in_memory: bool,
+    pub(crate) load: ActorLoad,
+}
+
+/// Asks a host for the keys of its running actors, in order.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListKeys {
+    pub(crate) after: Option<String>,
+}
+
+impl Call for ListKeys {
+    type Reply = Vec<Key>;
+    const METHOD: &'static str = "keys";
 }
 
 /// An actor's state as release 0.3.0 passes it on.

@@ -24,6 +24,7 @@
 //! | `mover` | moves the actors that belong elsewhere, some at a time |
 //! | `witness` | passes on the silent hosts when this node stops |
 //! | `hosting` | the application's switch and counters |
+//! | `report` | what operators see |
 //! | `instance` | one running actor and the queue of its callers |
 //! | `legacy`, `surrendered` | handoffs with members of release 0.3.0 |
 //!
@@ -44,6 +45,7 @@ mod mover;
 mod observed;
 mod payload;
 mod protocol;
+mod report;
 mod route;
 mod service;
 mod surrendered;
@@ -56,7 +58,7 @@ pub use self::{
 pub(crate) use self::{
     attempt::{Unanswered, group},
     intake::{Admission, Intake, Outcomes, Wishes, only},
-    messages::{Claim, Offer, Order, Outcome, Release, Terms, Withdraw},
+    messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Offer, Order, Outcome, Release, Terms, Withdraw},
     payload::Payload,
     protocol::Protocol,
     route::{ReplyKind, Route},

@@ -8,14 +8,16 @@ use std::{
 
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::watch;
+use tracing::{Instrument, Span};
 
 use super::{
     actor::KeyActor,
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::services::{deadlock::Task, isolated},
+    app::services::{deadlock::Task, isolated, meter::Activity},
     provider::BoxError,
+    runtime::Shared,
 };
 
 pub(super) struct Observed<A> {
@@ -28,6 +30,10 @@ pub(super) struct Recorder {
     pub(super) ending: Arc<Mutex<Ending>>,
     pub(super) task: Arc<Task>,
     pub(super) progress: watch::Sender<Progress>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) activity: Arc<Activity>,
+    /// Names the actor in its log lines.
+    pub(super) span: Span,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +43,8 @@ pub(super) struct Progress {
     pub(super) finished: u64,
     /// Whether a request was delivered since a handler last started.
     pub(super) is_pending: bool,
+    /// The span of that request.
+    pub(super) request_span: Option<Span>,
     pub(super) is_closed: bool,
     pub(super) has_ended: bool,
     pub(super) failure: Option<String>,
@@ -76,7 +84,18 @@ impl Recorder {
         &self,
         work: Pin<&mut (dyn Future<Output = Result<(), BoxError>> + Send + '_)>,
     ) -> Result<(), BoxError> {
-        let Err(failure) = self.task.run(isolated(work)).await else { return Ok(()) };
+        self.run_in(Span::none(), work).await
+    }
+
+    /// Like [`Recorder::run`], as a part of the trace of a request.
+    async fn run_in(
+        &self,
+        request: Span,
+        work: Pin<&mut (dyn Future<Output = Result<(), BoxError>> + Send + '_)>,
+    ) -> Result<(), BoxError> {
+        let _busy = self.activity.begin_handler(self.shared.context.uptime());
+        let work = self.task.run(isolated(work)).instrument(request).instrument(self.span.clone());
+        let Err(failure) = work.await else { return Ok(()) };
         self.progress.send_modify(|progress| {
             progress.is_closed = true;
             progress.failure = Some(failure.clone());
@@ -84,16 +103,18 @@ impl Recorder {
         Err(failure.into())
     }
 
-    /// Records the start of a handler. Returns false if its message must be dropped.
-    fn begin_message(&self) -> bool {
+    /// Records the start of a handler. Returns the span of its request, or `None` if its message must be dropped.
+    fn begin_message(&self) -> Option<Span> {
         if !lock(&self.ending).admit() {
-            return false;
+            return None;
         }
+        let mut request = None;
         self.progress.send_modify(|progress| {
             progress.is_pending = false;
             progress.started += 1;
+            request = progress.request_span.take();
         });
-        true
+        Some(request.unwrap_or_else(Span::none))
     }
 
     fn finish_message(&self) {
@@ -137,10 +158,8 @@ impl<A: KeyActor> Actor for Observed<A> {
     }
 
     async fn handle(&self, me: ActorRef<A::Msg>, message: A::Msg, state: &mut Self::State) -> Result<(), BoxError> {
-        if !self.recorder.begin_message() {
-            return Ok(());
-        }
-        self.recorder.run(pin!(self.actor.handle(me, message, state.as_mut().expect(HAS_STATE)))).await?;
+        let Some(request) = self.recorder.begin_message() else { return Ok(()) };
+        self.recorder.run_in(request, pin!(self.actor.handle(me, message, state.as_mut().expect(HAS_STATE)))).await?;
         self.recorder.finish_message();
         Ok(())
     }

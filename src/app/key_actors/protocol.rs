@@ -11,7 +11,7 @@ use super::{
 use crate::{
     app::{
         encoding::message::{self, Accepted},
-        services::deadlock::TaskId,
+        services::{deadlock::TaskId, spans},
     },
     client::{Client, MessageError},
     core::membership::ServiceId,
@@ -63,6 +63,11 @@ impl Protocol {
 
     pub(crate) fn task_id(&self, key: &Key) -> TaskId {
         TaskId { service: self.service_id().to_string(), key: key.clone() }
+    }
+
+    /// Adds the actor of `key` to the end of an error, because programs may match its start.
+    pub(crate) fn name_actor(&self, key: &Key, error: &mut String) {
+        *error += &format!(" (actor {} {})", self.name(), spans::id(key));
     }
 
     /// Encodes `order` so that every member can read it.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::{
     attempt::{self, Delivery, Sent, Unanswered},
@@ -21,7 +22,7 @@ use super::{
     protocol::Protocol,
 };
 use crate::{
-    app::services::{Retry, deadlock},
+    app::services::{Retry, deadlock, spans},
     client::{Client, MessageError},
     core::{
         membership::{Capability, MemberState},
@@ -67,7 +68,7 @@ struct Progress {
 impl Route<'_> {
     /// Sends `request`. The future is boxed, so that it is compiled in this crate.
     pub(crate) fn ask(&self, request: Payload) -> BoxFuture<'_, Result<Payload, Unanswered>> {
-        Box::pin(self.ask_within_timeout(request))
+        Box::pin(self.ask_within_timeout(request).instrument(spans::ask(self.protocol.name(), self.key)))
     }
 
     async fn ask_within_timeout(&self, request: Payload) -> Result<Payload, Unanswered> {
@@ -92,7 +93,28 @@ impl Route<'_> {
             Some(Err(_)) => failed(self.key, progress.attempts),
             None => RouteError::stopped(self.key, &context.name).into(),
         };
-        Err(Unanswered { error, may_have_acted: progress.may_have_acted })
+        Err(Unanswered { error: self.with_actor(error), may_have_acted: progress.may_have_acted })
+    }
+
+    /// Makes `error` name the actor.
+    fn with_actor(&self, mut error: MessageError) -> MessageError {
+        match &mut error {
+            MessageError::Route(RouteError::Failed { attempts, .. }) => {
+                if attempts.is_empty() {
+                    attempts.push(Attempt::new(self.client.shared().context.name.clone(), AttemptError::Timeout));
+                }
+                for attempt in attempts {
+                    attempt.actor = Some(self.protocol.name());
+                }
+            }
+            MessageError::NotSent(reason)
+            | MessageError::Handler { reason, .. }
+            | MessageError::Reply { reason, .. } => {
+                self.protocol.name_actor(self.key, reason);
+            }
+            _ => {}
+        }
+        error
     }
 
     /// Follows the actor until it replies, or until the call is `expiring` and known not to have run.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
+use tracing::Span;
 
 use super::{
     actor::KeyActor,
@@ -19,13 +20,15 @@ use crate::{
     app::services::{
         Home, Service,
         calls::{Link, linked, serve},
+        meter::MeteredCall,
+        spans,
     },
     core::{
         membership::ServiceId,
         services::handoff::{MeetingRule, Place, Verdict, Vote},
     },
     key::Key,
-    provider::Handlers,
+    provider::{BoxError, Handlers},
 };
 
 /// An actor type before its node starts.
@@ -60,6 +63,8 @@ impl Service for ActorType {
             Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
+        let handlers = serve(handlers, service, &self.link, Host::on_describe);
+        let handlers = serve(handlers, service, &self.link, Host::on_list_keys);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
         let handlers = serve(handlers, service, &self.link, Host::on_offer);
         let handlers = serve(handlers, service, &self.link, Host::on_inherit);
@@ -70,6 +75,7 @@ impl Service for ActorType {
         let host = Arc::new(Host::new(home, self.behavior, |host, key, changed| Driver::new(host, key, changed).run()));
         let _ = self.link.set(Arc::downgrade(&host));
         let context = &host.home.shared.context;
+        context.services.add_reporter(host.protocol.service_id(), Arc::downgrade(&host));
         context.spawn(host.clone().keep_moving());
         context.spawn(host.clone().limit_departure());
         if host.has_state {
@@ -89,16 +95,20 @@ impl Host {
             Order::GiveUp(to) => return async move { Ok(self.on_give_up(&key, to).await) }.into_stream().boxed(),
             Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
         };
-        self.intake.clone().answer(key.clone(), wishes, self.admit(key, request).boxed())
+        let call = self.meter.begin_call(key.clone());
+        let span = spans::handle(self.protocol.name(), &key, &self.home.shared.context.name);
+        self.intake.clone().answer(key.clone(), wishes, self.admit(key, request, call, span).boxed())
     }
 
-    async fn admit(self: Arc<Self>, key: Key, request: Payload) -> Admission {
-        match self.deliver(&key, request).await {
+    async fn admit(self: Arc<Self>, key: Key, request: Payload, mut call: MeteredCall, span: Span) -> Admission {
+        match self.deliver(&key, request, &mut call, span).await {
             Ok(Some(delivery)) => {
-                Admission::Taken { handled: delivery.handled().boxed(), outcome: delivery.outcome().boxed() }
+                call.dequeue();
+                let handled = delivery.handled().boxed();
+                Admission::Taken { handled, outcome: delivery.outcome().map(|outcome| count(call, outcome)).boxed() }
             }
-            Ok(None) => Admission::Refused(Ok(Outcome::Elsewhere)),
-            Err(error) => Admission::Refused(Err(error.into())),
+            Ok(None) => Admission::Refused(count(call, Ok(Outcome::Elsewhere))),
+            Err(error) => Admission::Refused(count(call, Err(error.into()))),
         }
     }
 
@@ -107,21 +117,30 @@ impl Host {
     }
 
     /// Passes `request` to the instance, which is started if necessary. Returns `None` if it is not here.
-    async fn deliver(self: &Arc<Self>, key: &Key, request: Payload) -> Result<Option<Delivery>, String> {
+    async fn deliver(
+        self: &Arc<Self>,
+        key: &Key,
+        request: Payload,
+        call: &mut MeteredCall,
+        span: Span,
+    ) -> Result<Option<Delivery>, String> {
         let (caller, located) = oneshot::channel();
-        self.with_entry(key, |entry| match &entry.instance {
-            Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
-            None if self.overdue.is_cancelled() => drop(caller),
-            None => {
-                entry.callers.retain(|caller| !caller.is_closed());
-                if entry.callers.is_empty() {
-                    entry.changed.notify_one();
+        self.with_entry(key, |entry| {
+            call.enqueue(&entry.activity);
+            match &entry.instance {
+                Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
+                None if self.overdue.is_cancelled() => drop(caller),
+                None => {
+                    entry.callers.retain(|caller| !caller.is_closed());
+                    if entry.callers.is_empty() {
+                        entry.changed.notify_one();
+                    }
+                    entry.callers.push(caller);
                 }
-                entry.callers.push(caller);
             }
         });
         let Some(instance) = located.await.unwrap_or(Ok(None))? else { return Ok(None) };
-        match instance.deliver(request).await {
+        match instance.deliver(request, span).await {
             None => instance.start_failure().map_or(Ok(None), |error| Err(format!("the actor did not start: {error}"))),
             delivery => Ok(delivery),
         }
@@ -169,4 +188,14 @@ impl Host {
             entry.changed.notify_one();
         }
     }
+}
+
+/// Ends `call` with its outcome, and returns that.
+fn count(call: MeteredCall, outcome: Result<Outcome, BoxError>) -> Result<Outcome, BoxError> {
+    match &outcome {
+        Ok(Outcome::Reply(_)) => call.end(None),
+        Ok(_) => call.skip(),
+        Err(error) => call.end(Some(&error.to_string())),
+    }
+    outcome
 }

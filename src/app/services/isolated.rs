@@ -6,14 +6,21 @@ use futures::FutureExt;
 
 use crate::provider::BoxError;
 
+const PANICKED: &str = "panicked: ";
+
 /// Runs application code, and returns its panic or its error with all causes as text.
 pub(crate) async fn isolated<T>(work: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
     let error = match AssertUnwindSafe(work).catch_unwind().await {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(error)) => error,
-        Err(panic) => return Err(format!("panicked: {}", panic_message(&*panic))),
+        Err(panic) => return Err(format!("{PANICKED}{}", panic_message(&*panic))),
     };
     Err(describe(&*error))
+}
+
+/// Returns whether an error of [`isolated`] stands for a panic.
+pub(crate) fn is_panic(error: &str) -> bool {
+    error.starts_with(PANICKED)
 }
 
 /// Returns an error with all its causes.

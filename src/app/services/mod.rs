@@ -8,6 +8,7 @@
 //! | `calls` | typed calls between the participants, on the request path |
 //! | `deadlock` | finds actors and loaders that wait for each other |
 //! | `retry` | the pause between two attempts |
+//! | `meter`, `spans` | the counters of an actor type; traces and log lines |
 //!
 //! **Deadlocks are found by following waits between nodes.** A call chain in each request would miss two independent
 //! calls that block each other.
@@ -15,13 +16,15 @@
 pub(crate) mod calls;
 pub(crate) mod deadlock;
 mod isolated;
+pub(crate) mod meter;
 mod retry;
 mod service;
+pub(crate) mod spans;
 
 #[cfg(feature = "postgres")]
 pub(crate) use self::isolated::describe;
 pub(crate) use self::{
-    isolated::isolated,
+    isolated::{is_panic, isolated},
     retry::Retry,
     service::{CurrentGroup, Home, Service},
 };

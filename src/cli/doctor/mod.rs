@@ -40,6 +40,8 @@ Examples:
   datad-gossip doctor --config /etc/datad-gossip/config.toml
   # A running cluster:
   datad-gossip doctor --at http://10.0.0.1:8400
+  # With the ids and errors of an application's caches and actors:
+  datad-gossip doctor --at http://10.0.0.1:8400 --admin-token-file admin.token
 
 Given a node's settings, which it reads like `serve`, it checks this machine and joins the cluster as an observer.
 `serve --help` lists them. It changes nothing. The exit status is 1 if it finds a problem.")]
@@ -114,5 +116,7 @@ async fn examine(sources: &Sources) -> anyhow::Result<Vec<Finding>> {
 
 /// Asks a running node about its cluster.
 async fn ask(endpoint: &Endpoint) -> anyhow::Result<(Status, Vec<Member>)> {
-    Ok((typed(endpoint.get("status", CHECK).await?)?, typed(endpoint.get("members", &[]).await?)?))
+    let status = typed(endpoint.get("status", CHECK).await?)?;
+    endpoint.check_token();
+    Ok((status, typed(endpoint.get("members", &[]).await?)?))
 }

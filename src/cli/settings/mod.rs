@@ -89,9 +89,10 @@ pub(crate) struct Settings {
 }
 
 impl Sources {
-    /// Returns whether any setting or a config file was given.
+    /// Returns whether a config file or any setting was given. The admin token does not count, because queries use it too.
     pub(crate) fn are_given(&self) -> bool {
-        self.config.is_some() || toml::Table::try_from(&self.overrides).is_ok_and(|overrides| !overrides.is_empty())
+        let overrides = toml::Table::try_from(&self.overrides).unwrap_or_default();
+        self.config.is_some() || overrides.keys().any(|name| name != "admin_token_file")
     }
 
     /// Returns the admin token file, if a flag or variable sets it.

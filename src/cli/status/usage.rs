@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use datad_gossip::api::{Latency, OriginState, SourceUsage, Usage, UsageCounts};
+use datad_gossip::api::{Latency, OriginState, SourceUsage, Usage};
 
-use crate::cli::table::{Table, bytes_text};
+use crate::cli::table::{Table, bytes_text, hit_ratio};
 
 pub(super) fn text(usage: &Usage) -> String {
     let mut table = Table::new(&["last hour", "requests", "hit ratio", "errors", "served", "fetched", "origin"]);
@@ -13,7 +13,7 @@ pub(super) fn text(usage: &Usage) -> String {
         table.row([
             name.clone(),
             total.requests.to_string(),
-            hit_ratio(total),
+            hit_ratio(total.hits, total.misses),
             total.errors.to_string(),
             bytes_text(total.served_bytes),
             bytes_text(total.fetched_bytes),
@@ -37,12 +37,6 @@ fn latency_text(source: &SourceUsage) -> Option<String> {
     let parts: Vec<_> =
         [("hits", source.hit_latency), ("misses", source.miss_latency)].into_iter().filter_map(text).collect();
     (!parts.is_empty()).then(|| format!("latency of {}: {}", source.name, parts.join(", ")))
-}
-
-/// Rounds down, so that 100 % means no miss.
-fn hit_ratio(counts: &UsageCounts) -> String {
-    let permille = counts.hits.saturating_mul(1_000).checked_div(counts.hits.saturating_add(counts.misses));
-    permille.map_or_else(|| "-".to_owned(), |permille| format!("{} %", permille as f64 / 10.0))
 }
 
 fn problem_text(problem: &OriginState) -> String {

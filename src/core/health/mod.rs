@@ -4,6 +4,7 @@
 //! **Health is queried, not gossiped.** Only a key's leader knows that the origin lacks it, and only an owner that it
 //! has no space.
 
+mod app;
 mod certificates;
 mod concerns;
 mod finding;
@@ -15,11 +16,8 @@ mod requests;
 mod stores;
 mod zones;
 
-pub use self::{
-    certificates::CertificateKind,
-    finding::{Finding, Severity},
-};
 pub(crate) use self::{
+    app::diagnose_app,
     certificates::Expiries,
     concerns::{Concern, Topic, concern_findings},
     members::{has_departed, ignores_deny_rules},
@@ -27,6 +25,10 @@ pub(crate) use self::{
     report::{Report, Response, Responses},
     requests::WINDOW_MINUTES,
     zones::SpreadSurvey,
+};
+pub use self::{
+    certificates::CertificateKind,
+    finding::{Finding, Severity},
 };
 use super::{
     membership::{OriginProblem, View},
@@ -44,7 +46,6 @@ pub(crate) fn diagnose(
     let replicas = replicas::diagnose(view.me(), responses);
     let is_repairing = replicas.iter().any(|finding| matches!(finding.severity, Severity::Error | Severity::Pending));
     let mut findings = members::diagnose(view, responses, is_repairing);
-    findings.extend(stores::diagnose(view));
     findings.extend(requests::diagnose(service, origin_problems));
     findings.extend(replicas);
     findings.extend(zones::diagnose(view, responses, spread));

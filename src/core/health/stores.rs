@@ -11,7 +11,8 @@ use crate::{
     key::NodeName,
 };
 
-pub(super) fn diagnose(view: &View) -> Vec<Finding> {
+/// `cause` returns the end of the sentence about a failing store, if its node has reported why.
+pub(super) fn diagnose(view: &View, cause: impl Fn(&NodeName, &str) -> Option<String>) -> Vec<Finding> {
     let mut by_type = BTreeMap::<&str, Vec<(NodeName, StoreReport)>>::new();
     for member in view.alive() {
         for (actor, report) in member.stores() {
@@ -19,24 +20,30 @@ pub(super) fn diagnose(view: &View) -> Vec<Finding> {
         }
     }
     let mut findings = Vec::new();
+    // Types often share a database.
+    let mut failing = BTreeMap::<(NodeName, String), Vec<&str>>::new();
     for (actor, reports) in by_type {
         let stores = Stores::new(reports.clone());
         for (name, report) in reports {
-            let (kind, message, advice) = if stores.differs(&name) {
+            if stores.differs(&name) {
                 let message = format!("{name} has another store for the actor type {actor} than its hosts");
-                (
-                    "store_differs",
-                    message,
-                    "give all nodes the same database; until then, this one does not host the type",
-                )
+                let advice = "give all nodes the same database; until then, this one does not host the type";
+                findings.push(error("store_differs", name, message, advice));
             } else if report.is_failing {
-                let message = format!("{name} cannot use the store of the actor type {actor}");
-                ("store_failing", message, "see its log for the cause; other nodes host the type if they can")
-            } else {
-                continue;
-            };
-            findings.push(Finding { severity: Severity::Error, kind, node: Some(name), message, advice });
+                let cause = cause(&name, actor).unwrap_or_default();
+                failing.entry((name, cause)).or_default().push(actor);
+            }
         }
     }
+    for ((name, cause), actors) in failing {
+        let types = if actors.len() == 1 { "type" } else { "types" };
+        let message = format!("{name} cannot use the store of the actor {types} {}{cause}", actors.join(", "));
+        let advice = "restore its access to the database; other nodes host its actors if they can";
+        findings.push(error("store_failing", name, message, advice));
+    }
     findings
+}
+
+fn error(kind: &'static str, node: NodeName, message: String, advice: &'static str) -> Finding {
+    Finding { severity: Severity::Error, kind, node: Some(node), message, advice }
 }

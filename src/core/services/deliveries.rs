@@ -93,6 +93,16 @@ impl Deliveries {
         });
     }
 
+    /// Returns whether a queue waits or runs.
+    pub(crate) fn contains(&self, key: &Key, name: &str) -> bool {
+        self.actors.get(key).is_some_and(|queues| queues.names.contains(name))
+    }
+
+    /// Counts the queues of one actor that have not started.
+    pub(crate) fn waiting(&self, key: &Key) -> usize {
+        self.actors.get(key).map_or(0, |queues| queues.waiting_timers.len() + queues.waiting_messages.len())
+    }
+
     /// Returns whether the poll should pause, so that wake-ups still find room.
     pub(crate) fn is_crowded(&self) -> bool {
         self.total > QUEUES_MAX * 9 / 10

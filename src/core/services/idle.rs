@@ -68,6 +68,14 @@ impl<V> IdleTable<V> {
         std::iter::from_fn(|| self.remove_oldest(time)).take(limit).collect()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(crate) fn contains(&self, key: &Key) -> bool {
+        self.entries.contains_key(key)
+    }
+
     pub(crate) fn keys(&self) -> Vec<Key> {
         self.by_use.values().map(|(key, _)| key.clone()).collect()
     }

@@ -14,7 +14,9 @@
 //! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
 //! | `reload` | when a stale value is served |
+//! | `statistics`, `backlog`, `report` | what a node counts, which messages are late, and what operators are told |
 
+pub(crate) mod backlog;
 pub(crate) mod change;
 mod coherence;
 pub(crate) mod commits;
@@ -26,8 +28,10 @@ mod key_log;
 pub(crate) mod message_tables;
 pub(crate) mod reach;
 mod reload;
+pub(crate) mod report;
 mod rivalry;
 mod silence;
+pub(crate) mod statistics;
 mod stores;
 mod usage;
 

@@ -20,4 +20,6 @@ pub struct CacheUsage {
     pub load_errors: u64,
     /// The entries that were dropped, or not stored, for lack of space.
     pub evictions: u64,
+    /// The keys that this node's application has invalidated. `invalidate_all` counts as one.
+    pub invalidations: u64,
 }

@@ -55,7 +55,7 @@ impl Ensured {
                 (AttemptError::FetchFailed("timed out; the fetch continues".to_owned()), FailureKind::Other)
             }
         };
-        Some(Attempt { node, error, kind })
+        Some(Attempt { kind, ..Attempt::new(node, error) })
     }
 
     /// Describes the failure, if this is one.

@@ -13,6 +13,7 @@ use percent_encoding::percent_decode_str;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    app::inspect::Audience,
     core::catalog::is_pattern,
     gateway::{
         auth::{
@@ -35,6 +36,14 @@ impl<S: Send + Sync> FromRequestParts<S> for Operator {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         principal(parts).require_operator().map(|()| Self)
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Audience {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        Ok(if principal(parts).require_operator().is_ok() { Self::Admin } else { Self::Monitor })
     }
 }
 

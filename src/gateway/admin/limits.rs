@@ -40,6 +40,8 @@ const EXPLANATIONS_MAX: usize = 4;
 const LISTINGS_MAX: usize = 4;
 /// Concurrent usage queries: each calls every member.
 const USAGE_QUERIES_MAX: usize = 8;
+/// Concurrent reads of actors: each may hold a state of 16 MiB.
+const INSPECTIONS_MAX: usize = 4;
 /// Concurrent webhooks: each body is buffered until its signature is verified.
 const WEBHOOKS_MAX: usize = 16;
 /// The total size of their bodies.
@@ -56,6 +58,7 @@ pub(crate) struct AdminLimits {
     pub(crate) explanations: ConcurrencyLimit,
     pub(crate) listings: ConcurrencyLimit,
     pub(crate) usage: ConcurrencyLimit,
+    pub(crate) inspections: ConcurrencyLimit,
     pub(crate) webhooks: ConcurrencyLimit,
     pub(crate) webhook_bytes: Arc<Semaphore>,
 }
@@ -69,6 +72,7 @@ impl Default for AdminLimits {
             explanations: ConcurrencyLimit::new(EXPLANATIONS_MAX, "explanations"),
             listings: ConcurrencyLimit::new(LISTINGS_MAX, "key listings"),
             usage: ConcurrencyLimit::new(USAGE_QUERIES_MAX, "usage queries"),
+            inspections: ConcurrencyLimit::new(INSPECTIONS_MAX, "reads of actors"),
             webhooks: ConcurrencyLimit::new(WEBHOOKS_MAX, "webhooks"),
             webhook_bytes: Arc::new(Semaphore::new(WEBHOOK_BYTES_MAX)),
         }

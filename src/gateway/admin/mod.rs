@@ -6,11 +6,13 @@
 //! | `extract` | extractors that authorize a request and parse its key and parameters |
 //! | `limits` | size and concurrency limits |
 //! | `queries`, `events`, `plan`, `ready`, `page` | read-only endpoints |
+//! | `actors` | the application's caches and actors |
 //! | `changes`, `webhook` | endpoints that change state |
 //! | `background` | updates that continue after a 202 response |
 //! | `audit` | the audit log |
 //! | `control` | the program's hooks for reloading settings and changing the log filter |
 
+mod actors;
 pub(super) mod audit;
 pub(super) mod background;
 mod bulk_update;

@@ -6,6 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use super::{
+    actors::{ActorParams, IdsParams, MessagesParams},
     changes::{DrainParams, LogParams, PinParams, UpdateParams},
     deny::DenyParams,
     events::EventsParams,
@@ -53,6 +54,12 @@ impl Operation {
         let schemes = open.into_iter().chain([json!({ "token": [] }), json!({ "password": [] })]).collect();
         spec.insert("security".to_owned(), Value::Array(schemes));
         Self { path, method, spec }
+    }
+
+    /// Marks a read that always needs the admin token.
+    fn for_operator(mut self) -> Self {
+        self.spec["security"].as_array_mut().expect("it begins as a list").retain(|scheme| *scheme != json!({}));
+        self
     }
 
     /// Adds the fields of `T` as query parameters.
@@ -207,6 +214,29 @@ fn changes(schemas: &mut Schemas) -> Vec<Operation> {
     ]
 }
 
+/// Describes the routes about an application's caches and actors.
+fn application(s: &mut Schemas) -> Vec<Operation> {
+    let get = |path, summary| Operation::new("get", path, summary);
+    vec![
+        get("/-/app", "Get the figures of the caches and actor types").json::<api::App>(s, 200),
+        get("/-/actors/{type}", "List the ids of a type's actors")
+            .for_operator()
+            .query::<IdsParams>(s)
+            .json::<api::ActorIds>(s, 200),
+        get("/-/actors/{type}/state", "Get an actor's host, stored state and messages, without starting it")
+            .for_operator()
+            .query::<ActorParams>(s)
+            .json::<api::Actor>(s, 200),
+        get("/-/actors/{type}/messages", "List pending messages and timers")
+            .for_operator()
+            .query::<MessagesParams>(s)
+            .json::<api::ActorMessages>(s, 200),
+        Operation::new("delete", "/-/actors/{type}/messages/{message}", "Discard a message or a timer")
+            .query::<ActorParams>(s)
+            .json::<api::Discarded>(s, 200),
+    ]
+}
+
 /// Describes the routes that read the files of a git repository.
 fn contents(s: &mut Schemas) -> Vec<Operation> {
     let get = |path, summary| Operation::new("get", path, summary);
@@ -289,16 +319,26 @@ pub(super) fn document() -> Value {
     let rev = schemars::json_schema!({ "type": "string", "minLength": 1, "description": "A branch, a tag, HEAD or a commit id" });
     let file =
         schemars::json_schema!({ "type": "string", "description": "A path in the repository; empty for its root" });
+    let actor_type = schemars::json_schema!({ "type": "string", "pattern": "^[A-Za-z0-9._-]+$" });
+    let message = schemars::json_schema!({ "type": "string", "pattern": "^[0-9a-f]{32}$" });
     let mut paths = Map::new();
     for mut operation in queries(&mut schemas)
         .into_iter()
         .chain(changes(&mut schemas))
+        .chain(application(&mut schemas))
         .chain(contents(&mut schemas))
         .chain(history(&mut schemas))
     {
-        for (part, schema) in
-            [("key", &key), ("name", &name), ("repository", &key), ("base", &rev), ("rev", &rev), ("path", &file)]
-        {
+        for (part, schema) in [
+            ("key", &key),
+            ("name", &name),
+            ("repository", &key),
+            ("base", &rev),
+            ("rev", &rev),
+            ("path", &file),
+            ("type", &actor_type),
+            ("message", &message),
+        ] {
             if operation.path.contains(&format!("{{{part}}}")) {
                 let parameter = json!({ "name": part, "in": "path", "required": true, "schema": schema });
                 operation.parameters().push(parameter);

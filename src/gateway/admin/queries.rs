@@ -17,6 +17,7 @@ use super::extract::{Monitor, Parameters, Reader, VisibleKey, json_response};
 use crate::gateway::metrics::{CONTENT_TYPE, PLAIN_CONTENT_TYPE, as_plain_text};
 use crate::{
     api,
+    app::inspect::Audience,
     client::{Condition, KeyEntry},
     core::{
         catalog::{KeyPattern, is_pattern},
@@ -49,11 +50,12 @@ pub(super) struct StatusParams {
 pub(super) async fn status(
     Shared(state): Shared<Arc<State>>,
     _: Monitor,
+    audience: Audience,
     Parameters(StatusParams { check }): Parameters<StatusParams>,
 ) -> Result<Response, Problem> {
     let _permit = if check { Some(state.admin_limits.explanations.acquire().await?) } else { None };
     let status = api::Status::from(state.client.status().await);
-    let findings = if check { Some(api::documents(state.client.check().await)) } else { None };
+    let findings = if check { Some(api::documents(state.client.check_for(audience).await)) } else { None };
     Ok(json_response(api::Status { findings, ..status }))
 }
 

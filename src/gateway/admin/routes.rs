@@ -12,7 +12,7 @@ use axum::{
 use http::{Method, Uri};
 
 use super::{
-    changes, deny, events,
+    actors, changes, deny, events,
     extract::{self, Authenticated},
     limits::admit,
     openapi, page, plan, queries, ready, space, webhook,
@@ -24,6 +24,14 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .route("/-/", read_only(get(async |_: Authenticated| page::status_page().await)))
         .route("/-/status", read_only(get(queries::status)))
         .route("/-/usage", read_only(get(queries::usage)))
+        .route("/-/app", read_only(get(actors::app)))
+        .route("/-/actors/{type}", read_only(get(actors::ids)))
+        .route("/-/actors/{type}/state", read_only(get(actors::inspect)))
+        .route("/-/actors/{type}/messages", read_only(get(actors::messages)))
+        .route(
+            "/-/actors/{type}/messages/{message}",
+            delete(actors::discard).fallback(|| async { Problem::method("DELETE") }),
+        )
         .route("/-/members", read_only(get(queries::members)))
         .route("/-/mirrors", read_only(get(queries::mirrors)))
         .route("/-/keys", read_only(get(queries::keys)))

@@ -150,7 +150,9 @@ impl Principal {
         let (title, detail) = match (&self.identity, &self.rights) {
             (Identity::Subject(subject), _) => return forbidden(format!("permission denied for {}", subject.name)),
             (_, None) if !self.has_admin_token => {
-                return forbidden("no admin token is configured, so changes are accepted over a Unix socket only");
+                return forbidden(
+                    "no admin token is configured, so changes and reads of actors are accepted over a Unix socket only",
+                );
             }
             (_, None) => (
                 "The admin token is required",

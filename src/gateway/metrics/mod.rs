@@ -1,11 +1,13 @@
 //! Prometheus metrics. Each gateway has its own registry, because a process may run many nodes.
 //!
-//! HTTP metrics are updated by each request. The others are defined in `node`, and sampled at each scrape.
+//! HTTP metrics are updated by each request. The others are defined in `node` and `app`, and sampled at each scrape.
 
+mod app;
 mod histogram;
 mod node;
 #[cfg(all(test, feature = "git"))]
 mod reference;
+mod samples;
 
 use std::{
     collections::BTreeSet,
@@ -19,6 +21,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
+use futures::future::BoxFuture;
 use http::Response;
 use prometheus_client::{
     collector::Collector,
@@ -185,30 +188,55 @@ impl Metrics {
     pub(crate) fn register_into(&self, registry: &mut Registry, client: Client) {
         let registry = registry.sub_registry_with_prefix("datad");
         self.http.register(registry);
-        let latest = Arc::new(ArcSwapOption::empty());
-        let shown = Arc::downgrade(&latest);
-        let stuck_threads = self.stuck_threads.clone();
-        registry.register_collector(Box::new(Latest(latest)));
-        tokio::spawn(async move {
-            while let Some(latest) = shown.upgrade() {
-                let stuck_threads = stuck_threads.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
-                latest.store(Some(Arc::new(NodeCollector(Snapshot { node: client.measured().await, stuck_threads }))));
-                drop(latest);
-                tokio::time::sleep(READ_INTERVAL).await;
-            }
-        });
+        keep_sampling(registry, client, self.stuck_threads.clone());
     }
 
     /// Samples the node, and returns all metrics as OpenMetrics text.
     pub(crate) async fn render(&self, client: &Client) -> String {
-        let stuck_threads = self.stuck_threads.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
         let mut state = Registry::with_prefix("datad");
-        state.register_collector(Box::new(NodeCollector(Snapshot { node: client.measured().await, stuck_threads })));
+        state.register_collector(Box::new(sample(client, self.stuck_threads.as_deref()).await));
         let mut text = String::new();
         let written = encode_registry(&mut text, &self.registry).and_then(|()| encode_registry(&mut text, &state));
         written.and_then(|()| encode_eof(&mut text)).expect("writing to a string does not fail");
         text
     }
+}
+
+impl Client {
+    /// Returns this node's metrics in the Prometheus text format: those of `/-/metrics`, except the gateway's own. Serve the text with
+    /// the content type `text/plain; version=0.0.4`, alone or after your own metrics.
+    pub async fn metrics(&self) -> String {
+        let mut registry = Registry::with_prefix("datad");
+        registry.register_collector(Box::new(sample(self, None).await));
+        let mut text = String::new();
+        encode_registry(&mut text, &registry).expect("writing to a string does not fail");
+        as_plain_text(&text)
+    }
+
+    /// Adds the same metrics to your own registry, with the prefix `datad_`. Call it within a Tokio runtime: it spawns a task that
+    /// samples the node every five seconds, until the registry is dropped.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        keep_sampling(registry.sub_registry_with_prefix("datad"), self.clone(), None);
+    }
+}
+
+fn sample<'a>(client: &'a Client, stuck_threads: Option<&AtomicU64>) -> BoxFuture<'a, NodeCollector> {
+    let stuck_threads = stuck_threads.map_or(0, |count| count.load(Ordering::Relaxed));
+    Box::pin(async move { NodeCollector(Snapshot { node: client.measured().await, stuck_threads }) })
+}
+
+/// Gives `registry` the latest sample of the node, for as long as it exists.
+fn keep_sampling(registry: &mut Registry, client: Client, stuck_threads: Option<Arc<AtomicU64>>) {
+    let latest = Arc::new(ArcSwapOption::empty());
+    let shown = Arc::downgrade(&latest);
+    registry.register_collector(Box::new(Latest(latest)));
+    tokio::spawn(async move {
+        while let Some(latest) = shown.upgrade() {
+            latest.store(Some(Arc::new(sample(&client, stuck_threads.as_deref()).await)));
+            drop(latest);
+            tokio::time::sleep(READ_INTERVAL).await;
+        }
+    });
 }
 
 /// The latest sample, because a registry collects synchronously.

@@ -2,19 +2,18 @@
 
 use std::fmt;
 
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
-};
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
 
+use super::{
+    app,
+    samples::{Values, write},
+};
 use crate::{
     api::state_name,
     client::Measured,
     core::{
         membership::is_origin_setting,
         router::Nature,
-        services::CacheUsage,
         updater::{Backlog, LaneStatus},
         usage::Counts,
     },
@@ -33,12 +32,6 @@ pub(super) struct Snapshot {
 
 /// A metric's name, help text and getter.
 type Metric = (&'static str, &'static str, fn(&Snapshot) -> Values);
-
-/// A metric's samples, each with the values of its labels.
-struct Values {
-    labels: Vec<&'static str>,
-    values: Vec<(Vec<String>, f64)>,
-}
 
 fn one(value: usize) -> Values {
     exactly(value as f64)
@@ -75,12 +68,6 @@ const NODE: &[Metric] = &[
     }),
     ("ready", "1 if this node has become ready, and is neither draining nor stopping", |now| {
         one(now.node.is_ready.into())
-    }),
-    ("typed_cache_entries", "Values and absences in an embedded cache", |now| {
-        of_caches(now, |usage| usage.entries as u64)
-    }),
-    ("typed_cache_bytes", "Bytes that an embedded cache counts towards its capacity", |now| {
-        of_caches(now, |usage| usage.bytes)
     }),
     ("certificate_expiry_timestamp_seconds", "When the next certificate of each kind expires, in Unix time", |now| {
         by("kind", now.node.certificates.iter().map(|(kind, time)| (kind.label(), *time as f64)))
@@ -239,16 +226,6 @@ const COUNTERS: &[Metric] = &[
         "Bytes of data received from peers, by zone pair and kind (read or copy); needs --zone",
         of_zones,
     ),
-    ("typed_cache_hits", "Reads of an embedded cache that found a fresh value on this node", |now| {
-        of_caches(now, |usage| usage.hits)
-    }),
-    ("typed_cache_misses", "Other reads of an embedded cache", |now| of_caches(now, |usage| usage.misses)),
-    ("typed_cache_stale_reads", "Misses that got an expired value", |now| of_caches(now, |usage| usage.stale_reads)),
-    ("typed_cache_loads", "Keys for which this node called a loader", |now| of_caches(now, |usage| usage.loads)),
-    ("typed_cache_load_errors", "Loads that failed", |now| of_caches(now, |usage| usage.load_errors)),
-    ("typed_cache_evictions", "Entries that were dropped for lack of space", |now| {
-        of_caches(now, |usage| usage.evictions)
-    }),
     ("actor_state_losses", "Times that actors lost their state; the log has the reasons", |now| {
         one(now.node.actor_state_losses as usize)
     }),
@@ -279,13 +256,6 @@ fn of_lanes(now: &Snapshot, read: fn(&LaneStatus) -> f64) -> Values {
 
 fn of_links(now: &Snapshot, read: fn(&Link) -> f64) -> Values {
     by("peer", now.node.links.iter().map(|(peer, link): (&NodeName, _)| (peer.as_str(), read(link))))
-}
-
-fn of_caches(now: &Snapshot, read: fn(&CacheUsage) -> u64) -> Values {
-    let values = now.node.caches.iter().map(|(id, usage)| {
-        (vec![id.name.trim_start_matches("cache/").to_owned(), id.version.to_string()], read(usage) as f64)
-    });
-    Values { labels: vec!["cache", "version"], values: values.collect() }
 }
 
 fn of_zones(now: &Snapshot) -> Values {
@@ -347,7 +317,7 @@ fn reason_name(reason: UpdateReason) -> &'static str {
 #[cfg(all(test, feature = "git"))]
 pub(super) fn labels_of(name: &str, snapshot: &Snapshot) -> Vec<&'static str> {
     let metric = [CLUSTER, NODE, COUNTERS].into_iter().flatten().find(|metric| metric.0 == name);
-    metric.map(|(_, _, read)| read(snapshot).labels).unwrap_or_default()
+    metric.map(|(_, _, read)| read(snapshot).labels).unwrap_or_else(|| app::labels_of(name))
 }
 
 /// Encodes a snapshot.
@@ -370,24 +340,6 @@ impl Collector for NodeCollector {
             let kind = if measure.is_total { MetricType::Counter } else { MetricType::Gauge };
             write(&mut encoder, measure.name, &format!("{}.", measure.help), kind, &exactly(measure.value as f64))?;
         }
-        Ok(())
+        app::encode(&mut encoder, &self.0.node.app)
     }
-}
-
-fn write(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, kind: MetricType, read: &Values) -> fmt::Result {
-    let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-    for (labels, value) in &read.values {
-        let number: &dyn EncodeMetric = match kind {
-            MetricType::Counter => &ConstCounter::new(*value as u64),
-            // Write integers without a decimal point.
-            _ if value.fract() == 0.0 => &ConstGauge::new(*value as i64),
-            _ => &ConstGauge::new(*value),
-        };
-        if labels.is_empty() {
-            return number.encode(metric);
-        }
-        let labels: Vec<_> = read.labels.iter().copied().zip(labels.iter().map(String::as_str)).collect();
-        number.encode(metric.encode_family(&labels)?)?;
-    }
-    Ok(())
 }

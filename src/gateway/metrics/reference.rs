@@ -24,11 +24,12 @@ const INTRODUCTION: &str = "\
 <!-- Generated from the source: DATAD_UPDATE_DOCS=1 cargo test --all-features --lib metrics::reference -->
 
 Every node serves these at `GET /-/metrics`, in the Prometheus text format, or as OpenMetrics if `Accept` asks for it.
-With `--auth`, the scraper needs the `monitor` right.
+With `--auth`, the scraper needs the `monitor` right. An application can [export them itself](observing.md#metrics).
 
 - A metric describes the scraped node, unless it is marked as cluster-wide. Counters restart with the process.
 - A labeled series may be absent until its first event.
 - On request metrics, the `kind` label is `data` for data requests, and `operations` for the admin API.
+- The `type` label is an application's actor type. The `actor` label is one of the node's own parts.
 - The `datad_git_*` metrics exist only with `--git`.
 
 | metric | type | labels | description |

@@ -41,7 +41,7 @@ pub(crate) use self::{
     refusal::Rejection,
     revision::{
         ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_CONCERNS, REVISION_OLDEST, REVISION_PRESUMED,
-        REVISION_PREVIOUS_RELEASE, REVISION_VERSIONS,
+        REVISION_PREVIOUS_RELEASE, REVISION_TRACED_CALLS, REVISION_VERSIONS,
     },
 };
 /// A record of an intent is its own wire form: it is plain data, made to travel.

@@ -27,6 +27,8 @@ pub(crate) struct PairId(pub(crate) u64);
 pub(crate) enum Command {
     Start(CallId, ServiceCall),
     Cancel(CallId),
+    /// Like `Start`, with the headers of a trace context.
+    StartTraced(CallId, ServiceCall, Vec<(String, Vec<u8>)>),
 }
 
 /// What the receiver sends, after the id of its call.

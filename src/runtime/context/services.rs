@@ -4,18 +4,19 @@ use std::{
     any::Any,
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
+use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     core::{
         membership::{Capability, ServiceId, Services, StoreReport},
-        services::{CacheUsage, Group},
+        services::{Group, report::AppReport},
     },
     key::Key,
     util::keyed_window::KeyedWindow,
@@ -23,6 +24,8 @@ use crate::{
 
 /// The most calls that may wait for one node's actors. Each takes a few kilobytes.
 pub(crate) const ACTOR_CALLS_MAX: usize = 200_000;
+/// How many actors a report reads under one lock.
+pub(crate) const REPORT_SLICE_ACTORS: usize = 1_024;
 /// How many of this node's requests may queue at members of release 0.4.0 beyond one per actor: in total, and for one actor.
 const QUEUED_REQUESTS_MAX: usize = 128;
 const QUEUED_PER_ACTOR_MAX: usize = 32;
@@ -52,13 +55,18 @@ pub(crate) struct ServiceState {
     pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
     stores: Mutex<BTreeMap<&'static str, StoreReport>>,
+    reporters: Mutex<BTreeMap<ServiceId, Weak<dyn Reporter>>>,
+}
+
+/// A cache or an actor type, as operators see it.
+pub(crate) trait Reporter: Send + Sync {
+    fn add_to<'a>(&'a self, report: &'a mut AppReport) -> BoxFuture<'a, ()>;
 }
 
 /// A cache of any type.
 pub(crate) struct RunningCache {
     /// The application's `Cache`.
     pub(crate) handle: Arc<dyn Any + Send + Sync>,
-    pub(crate) usage: Box<dyn Fn() -> CacheUsage + Send>,
 }
 
 impl Default for ServiceState {
@@ -73,6 +81,7 @@ impl Default for ServiceState {
             actor_fields_dropped: AtomicU64::new(0),
             call_ids: OnceLock::new(),
             stores: Mutex::default(),
+            reporters: Mutex::default(),
             actor_calls: Arc::new(Semaphore::new(ACTOR_CALLS_MAX)),
             is_hosting: AtomicBool::new(true),
             idle_types: Mutex::default(),
@@ -101,6 +110,23 @@ impl ServiceState {
 
     pub(crate) fn caches(&self) -> MutexGuard<'_, BTreeMap<ServiceId, RunningCache>> {
         self.caches.lock().expect("no panic under this lock")
+    }
+
+    /// Includes a service in [`ServiceState::report`], for as long as it runs.
+    pub(crate) fn add_reporter(&self, id: ServiceId, reporter: Weak<impl Reporter + 'static>) {
+        self.reporters.lock().expect("no panic under this lock").insert(id, reporter);
+    }
+
+    /// Describes this node's caches and actor types.
+    pub(crate) async fn report(&self) -> AppReport {
+        let reporters = self.reporters.lock().expect("no panic under this lock").clone();
+        let mut report = AppReport::default();
+        for reporter in reporters.into_values() {
+            if let Some(reporter) = reporter.upgrade() {
+                reporter.add_to(&mut report).await;
+            }
+        }
+        report
     }
 
     /// Waits until the services have handed off their state. Peers do not ask a departed member for it, so this

@@ -1,0 +1,265 @@
+//! Findings about an application's caches and actors. Each names the worst case of one type, so 100,000 actors give a few lines.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    finding::{Finding, Severity},
+    stores,
+};
+use crate::{
+    core::{
+        membership::View,
+        services::{
+            report::{ActorReport, AppReport, CacheReport, DurableReport, Incident, Queue},
+            statistics::BLOCKED_AFTER,
+        },
+    },
+    key::NodeName,
+    syntax::printable::printable,
+    util::plural::counted,
+};
+
+/// An actor is overloaded if its queue has this length,
+const LONG_QUEUE: u64 = 100;
+/// or if it has this one, and a call waits for [`LONG_WAIT`].
+const SHORT_QUEUE: u64 = 5;
+const LONG_WAIT: Duration = Duration::from_secs(1);
+/// A due message is late after this time. A failover takes less.
+const LATE_AFTER: Duration = Duration::from_secs(10);
+/// How long a failure is reported, and how long lost state is a warning.
+const RECENT: Duration = Duration::from_secs(600);
+/// How long lost state is a note.
+const LOSS_TTL: Duration = Duration::from_secs(3_600);
+const HIDDEN: &str = " (the admin token shows more)";
+
+/// The reports of one cache or actor type, each with its node.
+type Reports<'a, R> = [(&'a NodeName, &'a R)];
+
+/// Returns the findings, causes before their effects.
+pub(crate) fn diagnose_app(view: &View, reports: &BTreeMap<NodeName, AppReport>) -> Vec<Finding> {
+    let mut caches = BTreeMap::<&str, Vec<_>>::new();
+    let mut actors = BTreeMap::<&str, Vec<_>>::new();
+    for (node, report) in reports {
+        for cache in &report.caches {
+            caches.entry(&cache.name).or_default().push((node, cache));
+        }
+        for actor in &report.actors {
+            actors.entry(&actor.name).or_default().push((node, actor));
+        }
+    }
+    let mut findings = stores::diagnose(view, |node, name| outage_text(reports.get(node)?, name));
+    for (name, reports) in caches {
+        findings.extend([failing_loader(name, &reports), blocked_loader(name, &reports)].into_iter().flatten());
+    }
+    for (name, reports) in actors {
+        findings.extend(diagnose_type(name, &reports));
+    }
+    findings
+}
+
+fn diagnose_type(name: &str, reports: &Reports<'_, ActorReport>) -> Vec<Finding> {
+    let durable = Vec::from_iter(reports.iter().filter_map(|(node, actor)| Some((*node, actor.durable.as_ref()?))));
+    let mut findings = Vec::from_iter(failing_rows(name, &durable));
+    findings.extend(blocked_handler(name, reports));
+    findings.extend(stuck_message(name, &durable));
+    findings.extend(overloaded_actor(name, reports));
+    // Each of the others makes messages late.
+    if findings.iter().all(|finding| finding.severity == Severity::Note) {
+        findings.extend(late_message(name, &durable));
+    }
+    findings.extend(lost_state(name, reports));
+    findings.extend(dead_host(name, reports));
+    findings
+}
+
+fn outage_text(report: &AppReport, name: &str) -> Option<String> {
+    let actor = report.actors.iter().find(|actor| actor.name == name)?;
+    Some(cause(actor.durable.as_ref()?.outage.as_ref()?.error.as_deref()))
+}
+
+fn failing_loader(name: &str, reports: &Reports<'_, CacheReport>) -> Option<Finding> {
+    let incidents = reports.iter().filter_map(|(node, cache)| Some((*node, cache.load_error.as_ref()?)));
+    let (node, incident, others) = worst_incident(incidents)?;
+    let key = incident.id.as_deref().map(|key| format!(", for the key {}", printable(key))).unwrap_or_default();
+    let when = time(incident.ago);
+    let cause = cause(incident.error.as_deref());
+    let message = format!("the loader of the cache {name} has failed on {node}{others}, last {when} ago{key}{cause}");
+    let advice =
+        "check what the loader calls, from that node; reads get another node's value, a stale one, or this error";
+    Some(Finding { severity: severity_of(incident), kind: "loader_failing", node: Some(node.clone()), message, advice })
+}
+
+fn blocked_loader(name: &str, reports: &Reports<'_, CacheReport>) -> Option<Finding> {
+    let loads = reports.iter().filter_map(|(node, cache)| Some((*node, cache.oldest_load.as_ref()?)));
+    let (node, load) = loads.filter(|(_, load)| load.age >= BLOCKED_AFTER).max_by_key(|(_, load)| load.age)?;
+    let key = load.id.as_deref().map_or_else(|| HIDDEN.to_owned(), |key| format!(", for the key {}", printable(key)));
+    let message = format!("the loader of the cache {name} has been running for {} on {node}{key}", time(load.age));
+    Some(warning("loader_blocked", node, message, "check what the loader calls; it fails after its `load_timeout`"))
+}
+
+/// Reports failed loads and saves, unless the whole store fails.
+fn failing_rows(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let working = reports.iter().filter(|(_, durable)| durable.outage.is_none());
+    let incidents = working.filter_map(|(node, durable)| Some((*node, durable.store_error.as_ref()?)));
+    let (node, incident, others) = worst_incident(incidents)?;
+    let actor = subject(name, incident.id.as_deref());
+    let when = time(incident.ago);
+    let cause = cause(incident.error.as_deref());
+    let message = format!("{node}{others} could not load or save {actor}, last {when} ago{cause}");
+    let advice = "check the database's log; if the state cannot be decoded, deploy a version that can";
+    Some(Finding { severity: severity_of(incident), kind: "store_errors", node: Some(node.clone()), message, advice })
+}
+
+fn blocked_handler(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {
+    let handlers = reports.iter().filter_map(|(node, actor)| Some((*node, actor.oldest_handler.as_ref()?)));
+    let (node, handler) = handlers.filter(|(_, it)| it.age >= BLOCKED_AFTER).max_by_key(|(_, it)| it.age)?;
+    let actor = subject(name, handler.id.as_deref());
+    let count = more(reports.iter().map(|(_, actor)| actor.blocked_handlers).sum(), "blocked");
+    let hidden = hint(handler.id.as_deref());
+    let message = format!("the handler of {actor} has been blocked for {} on {node}{count}{hidden}", time(handler.age));
+    let advice =
+        "check the service that the handler calls, and give that call a timeout; `actors TYPE ID` shows what waits";
+    Some(warning("handler_blocked", node, message, advice))
+}
+
+fn stuck_message(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let messages = reports.iter().filter_map(|(node, durable)| Some((*node, durable.stuck.as_ref()?)));
+    let (node, stuck) = messages.max_by_key(|(_, stuck)| stuck.age)?;
+    let which = stuck.message_id.as_deref().map_or_else(|| "a message".to_owned(), |id| format!("the message {id}"));
+    let actor = subject(name, stuck.id.as_deref());
+    let times = counted(stuck.failures, "time", "times");
+    let count = more(reports.iter().map(|(_, durable)| durable.stuck_messages).sum(), "stuck");
+    let cause = cause(stuck.error.as_deref());
+    let message = format!("{which} to {actor} has failed {times} in {} on {node}{count}{cause}", time(stuck.age));
+    let advice = "it holds up its sender's later messages; fix the cause, or run `actors TYPE ID --discard MESSAGE`";
+    Some(warning("message_stuck", node, message, advice))
+}
+
+fn overloaded_actor(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {
+    let queues = reports.iter().flat_map(|(node, actor)| actor.longest_queues.iter().map(|queue| (*node, queue)));
+    let (node, queue) = queues.filter(|(_, queue)| is_overloaded(queue)).max_by_key(|(_, queue)| queue.length)?;
+    let actor = subject(name, queue.id.as_deref());
+    let hidden = hint(queue.id.as_deref());
+    let message = format!("{actor} is overloaded on {node}: {} calls and messages wait for it{hidden}", queue.length);
+    let advice = "an actor handles one request at a time; spread the work over more ids, or make its handler faster";
+    Some(warning("actor_overloaded", node, message, advice))
+}
+
+fn is_overloaded(queue: &Queue) -> bool {
+    !queue.is_blocked && (queue.length >= LONG_QUEUE || (queue.length >= SHORT_QUEUE && queue.wait >= LONG_WAIT))
+}
+
+fn late_message(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let due = reports.iter().filter_map(|(node, durable)| Some((*node, durable.oldest_due.as_ref()?)));
+    let (node, due) = due.filter(|(_, due)| due.age >= LATE_AFTER).max_by_key(|(_, due)| due.age)?;
+    let actor = subject(name, due.id.as_deref());
+    let hidden = hint(due.id.as_deref());
+    let message = format!("a message to {actor} has been due for {} on {node}{hidden}", time(due.age));
+    let advice = "messages arrive faster than they are handled; `actors TYPE --pending` lists them";
+    Some(warning("message_late", node, message, advice))
+}
+
+fn lost_state(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {
+    let losses = reports.iter().filter_map(|(node, actor)| Some((*node, actor.loss.as_ref()?)));
+    let (node, loss) = losses.filter(|(_, loss)| loss.ago < LOSS_TTL).min_by_key(|(_, loss)| loss.ago)?;
+    let actor = subject(name, loss.id.as_deref());
+    let count = more(reports.iter().map(|(_, actor)| actor.losses).sum(), "lost since the nodes started");
+    let cause = cause(loss.error.as_deref());
+    let message = format!("the state of {actor} was lost on {node} {} ago{count}{cause}", time(loss.ago));
+    let severity = if loss.ago < RECENT { Severity::Warning } else { Severity::Note };
+    let advice = "that node's log names each actor and the reason";
+    Some(Finding { severity, kind: "state_lost", node: Some(node.clone()), message, advice })
+}
+
+/// It is only a note, because an actor in memory is expected to end with its node.
+fn dead_host(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {
+    let deaths = reports.iter().filter_map(|(_, actor)| actor.dead_host.as_ref());
+    let (node, ago) = deaths.filter(|(_, ago)| *ago < LOSS_TTL).min_by_key(|(_, ago)| *ago)?;
+    let message = format!("the state of the {name} actors on {node} was lost when it died, {} ago", time(*ago));
+    let advice = "they start empty; for state that must survive a crash, use a durable actor";
+    Some(Finding { severity: Severity::Note, kind: "state_lost", node: Some(node.clone()), message, advice })
+}
+
+/// Returns the latest of the recent failures, preferring one that lasts, and a text for the other nodes with such a one.
+fn worst_incident<'a>(
+    incidents: impl Iterator<Item = (&'a NodeName, &'a Incident)> + Clone,
+) -> Option<(&'a NodeName, &'a Incident, String)> {
+    let recent = incidents.filter(|(_, incident)| incident.ago < RECENT);
+    let (node, worst) = recent.clone().min_by_key(|(_, incident)| (!incident.is_current, incident.ago))?;
+    let others = recent.filter(|(other, incident)| *other != node && incident.is_current == worst.is_current).count();
+    let others =
+        if others > 0 { format!(" and {}", counted(others, "other node", "other nodes")) } else { String::new() };
+    Some((node, worst, others))
+}
+
+fn severity_of(incident: &Incident) -> Severity {
+    if incident.is_current { Severity::Warning } else { Severity::Note }
+}
+
+fn warning(kind: &'static str, node: &NodeName, message: String, advice: &'static str) -> Finding {
+    Finding { severity: Severity::Warning, kind, node: Some(node.clone()), message, advice }
+}
+
+fn subject(name: &str, id: Option<&str>) -> String {
+    id.map_or_else(|| format!("an actor of the type {name}"), |id| format!("{name} {}", printable(id)))
+}
+
+fn cause(error: Option<&str>) -> String {
+    error.map_or_else(|| HIDDEN.to_owned(), |error| format!(": {}", printable(error)))
+}
+
+fn hint(id: Option<&str>) -> &'static str {
+    if id.is_some() { "" } else { HIDDEN }
+}
+
+fn more(count: u64, state: &str) -> String {
+    if count > 1 { format!(" (one of {count} {state})") } else { String::new() }
+}
+
+fn time(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::services::report::Waiting;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn kinds(report: &ActorReport) -> Vec<(&'static str, Severity)> {
+        let findings = diagnose_type("card", &[(&NodeName::new("n1").unwrap(), report)]);
+        findings.iter().map(|finding| (finding.kind, finding.severity)).collect()
+    }
+
+    #[test]
+    fn a_queue_is_an_overload_if_it_is_long_or_slow() {
+        let queue = |length, wait| is_overloaded(&Queue { length, wait, ..Queue::default() });
+        assert!(queue(100, Duration::ZERO) && queue(5, SECOND));
+        assert!(!queue(99, SECOND / 2) && !queue(4, 9 * SECOND));
+    }
+
+    #[test]
+    fn a_blocked_handler_is_reported_instead_of_its_effects() {
+        let waiting = Some(Waiting { age: 20 * SECOND, id: None });
+        let durable = Some(DurableReport { oldest_due: waiting.clone(), ..DurableReport::default() });
+        let mut report = ActorReport { durable, ..ActorReport::default() };
+        assert_eq!(kinds(&report), [("message_late", Severity::Warning)]);
+        report.oldest_handler = waiting;
+        report.longest_queues = vec![Queue { length: 500, is_blocked: true, ..Queue::default() }];
+        assert_eq!(kinds(&report), [("handler_blocked", Severity::Warning)]);
+    }
+
+    #[test]
+    fn lost_state_becomes_a_note_and_then_ends() {
+        let after =
+            |ago| kinds(&ActorReport { loss: Some(Incident { ago, ..Incident::default() }), ..ActorReport::default() });
+        assert_eq!(after(SECOND), [("state_lost", Severity::Warning)]);
+        assert_eq!(after(RECENT), [("state_lost", Severity::Note)]);
+        assert_eq!(after(LOSS_TTL), []);
+    }
+}
