@@ -322,7 +322,15 @@ impl Faults {
                 }
             }
             FaultKind::CrashBetween { node, .. } if active.crashed => cluster.restore(cluster.number(node)),
-            FaultKind::CrashBetween { node, .. } => cluster.trap(node).set(None),
+            FaultKind::CrashBetween { node, disk, .. } => {
+                // A task that has reached the trap since the last step never continues.
+                let is_reached = cluster.trap(node).is_reached();
+                cluster.trap(node).set(None);
+                if is_reached {
+                    cluster.crash(cluster.number(node), *disk);
+                    cluster.restore(cluster.number(node));
+                }
+            }
             FaultKind::Flap { .. } => mend(number, cluster),
             FaultKind::Stranger { .. } => cluster.fabric.power_off(cluster::ip(cluster.machines.len())),
             kind => change(number, kind, cluster, false),
