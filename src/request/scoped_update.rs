@@ -62,6 +62,9 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
         let copied = ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, reason);
         let _ = timeout(shared.context.config.request_patience / 4, copied).await;
     }
+    if let Some(after) = routing.origins.rate_limit(key) {
+        return Err(UpdateError::Later { reason: "the origin's rate limit is reached".to_owned(), after });
+    }
     let ticket = routing.origins.limits().ticket(key);
     let _permit = match ticket {
         Some(ticket) => Some(ports.updater.acquire(ticket).await.map_err(interrupted)?),

@@ -13,7 +13,10 @@ use tracing::debug;
 
 use super::state::{Router, Waiting};
 use crate::{
-    core::updater::{Demand, FETCH_MAX},
+    core::{
+        registry::HolderState,
+        updater::{Demand, FETCH_MAX},
+    },
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy, OriginProbe, is_sparse_read},
@@ -48,8 +51,7 @@ impl Router {
             Some(policy) if self.relays_first(policy) => {
                 let declined = CancellationToken::new();
                 self.start_waiting(policy, readable, Some(declined.clone().drop_guard()));
-                let _ = timeout(HEAD_START.min(self.shared.context.config.request_patience / 4), declined.cancelled())
-                    .await;
+                self.yield_to_relay(declined).await;
             }
             Some(policy) => self.start_waiting(policy, readable, None),
             None => drop(readable),
@@ -58,6 +60,17 @@ impl Router {
         let holders = without_slot(Box::pin(self.await_holder(notify))).await;
         self.end_long_wait();
         holders
+    }
+
+    /// Holds back the fetch, unless the relay is declined or slow, or the fetch has started anyway.
+    fn yield_to_relay(&self, declined: CancellationToken) -> impl Future<Output = ()> + use<> {
+        let shared = self.shared.clone();
+        let key = self.key.clone();
+        let until = Instant::now() + HEAD_START.min(shared.context.config.request_patience / 4);
+        async move {
+            let is_claimed = || shared.lookup.live_holders(&key).iter().any(|(_, state)| *state != HolderState::Failed);
+            while !is_claimed() && Instant::now() < until && timeout(RETRY, declined.cancelled()).await.is_err() {}
+        }
     }
 
     /// Returns how the request waits, unless it has begun to wait before.

@@ -148,6 +148,7 @@ async fn during_an_outage_listings_are_marked_stale_or_refused() {
         lab.upstream.set_down(false);
         eventually("checks resume", async || listing(&lab.cluster.nodes[0], REPO).await.text().contains(&id)).await;
     }
+    serving.until_mirrored().await;
     serving.upstream.ask_for_patience("/git/org/repo.git/info/refs", 429, 600);
     let requests = serving.upstream.requests();
     for node in &serving.cluster.nodes {

@@ -73,7 +73,9 @@ async fn full_clones_read_the_first_pack_while_it_arrives_or_wait_with_progress(
     let lab = Mirrored::cold(2, "").await;
     lab.push("refs/heads/topic").await;
     let start = |node: usize, protocol: &str, options: &[&str]| {
-        Cloning::start(lab.cluster.nodes[node].http, &format!("/{REPO}"), &["-c", protocol], options)
+        // git shows no progress while it unpacks a few objects.
+        let settings = ["-c", protocol, "-c", "transfer.unpackLimit=1"];
+        Cloning::start(lab.cluster.nodes[node].http, &format!("/{REPO}"), &settings, options)
     };
     let clones = [
         (start(0, "protocol.version=0", &[]), "Receiving objects"),

@@ -5,7 +5,7 @@
 //!                    '-----> each client that wants exactly the listed branches and tags
 //! ```
 //!
-//! This needs the listing that a client was served. Without one, or if anything is unusual, `git clone` creates the mirror.
+//! If anything is unusual, `git clone` creates the mirror instead.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ use crate::{
 const WANTS_MAX: usize = 10_000;
 
 impl Mirrors {
-    /// Creates a repository with the branches and tags that a client was listed. Returns `None` if `git clone` has to do it.
+    /// Creates a repository with the branches and tags of the latest listing. Returns `None` if `git clone` has to do it.
     pub(super) async fn stage_listed(
         &self,
         key: &Key,
@@ -50,13 +50,18 @@ impl Mirrors {
         context: &UpdateContext,
     ) -> Result<Option<StagingDir>, UpdateError> {
         let scope = coverage::initial();
-        let Some(listed) = self.findings.first_listing(key, &scope) else { return Ok(None) };
+        let is_unsupported = || self.origin.speaks_version_2(remote) == Some(false);
+        let listed = match self.findings.first_listing(key, &scope) {
+            _ if is_unsupported() => return Ok(None),
+            Some(listed) => listed,
+            None => self.list(key, remote, &scope, &|_| context.note_work()).await?.references,
+        };
         let empty = References::default();
         let plan = Plan::update(&empty, &listed, &scope, &Overtaken::none(), &Broken::new());
         let wants = plan.wants(&empty);
         let ids = Vec::from_iter(wants.iter().copied());
         let is_usual = (1..=WANTS_MAX).contains(&ids.len()) && listed.head.is_some() && plan.skipped.is_empty();
-        if !is_usual || self.origin.speaks_version_2(remote) == Some(false) {
+        if !is_usual || is_unsupported() {
             return Ok(None);
         }
         let Some(fetch) = request_for(&ids) else { return Ok(None) };
