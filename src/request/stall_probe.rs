@@ -108,7 +108,11 @@ pub(super) async fn is_lost(shared: &Arc<Shared>, key: &Key, node: &NodeName, de
 }
 
 /// Completes when `node` is declared dead, or misses two probes in a row while another node has `key`.
+/// This node is never lost.
 pub(super) async fn until_lost(shared: &Arc<Shared>, key: &Key, node: &NodeName) {
+    if *node == shared.context.name {
+        return std::future::pending().await;
+    }
     let mut misses = 0;
     while misses < 2 {
         tokio::time::sleep(PROBES).await;

@@ -100,6 +100,16 @@ async fn a_filtered_fetch_is_relayed_and_its_branch_never_goes_back_in_an_outage
 }
 
 #[tokio::test]
+async fn a_slow_origin_does_not_make_a_holder_give_up_its_own_relay() {
+    let (lab, pages) = Mirrored::behind(2, "").await;
+    lab.upstream.set_delay(Duration::from_secs(1));
+    for node in &lab.cluster.nodes {
+        let work = clone(node, &["--filter=blob:none", "--no-checkout"]).await;
+        assert_eq!(work.git(&["rev-parse", "origin/gh-pages"]).await.unwrap(), pages);
+    }
+}
+
+#[tokio::test]
 async fn an_outage_lists_the_old_tip_of_a_branch_that_nobody_has_fetched() {
     let (lab, pages) = Mirrored::behind(1, "git_max_age = ['1h']\n").await;
     let node = &lab.cluster.nodes[0];

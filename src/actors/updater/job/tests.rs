@@ -1,5 +1,8 @@
+use tokio::time::Instant;
+
 use super::*;
 use crate::{
+    core::updater::FETCH_MAX,
     node::fixtures::{config, nodes},
     providers::Memory,
 };
