@@ -259,7 +259,7 @@ impl DurableFigures {
             conflicts: sum(|durable| durable.conflicts),
             store_errors: sum(|durable| durable.store_errors),
             failing_stores: sum(|durable| durable.outage.is_some().into()),
-            oldest_due_ms: oldest_ms(reports.iter().filter_map(|durable| Some(durable.oldest_due.as_ref()?.age))),
+            oldest_due_ms: oldest_ms(reports.iter().filter_map(|durable| durable.lateness())),
             stuck_messages: sum(|durable| durable.stuck_messages),
         })
     }

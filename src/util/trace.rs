@@ -10,7 +10,7 @@
 //! `traces` they are empty.
 
 use http::{HeaderMap, HeaderName};
-use tracing::Span;
+use tracing::{Instrument, Span};
 
 /// The target of the spans that make up traces. A program that embeds a node sends them on with `tracing-opentelemetry`, if
 /// it builds this crate with the feature `traces`.
@@ -35,6 +35,20 @@ macro_rules! span_within {
     };
 }
 pub(crate) use span_within;
+
+/// Runs `work` in `span`, and marks the span as failed if `work` fails. The span must have the field `otel.status_code`.
+pub(crate) async fn with_status<T, E>(span: Span, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let result = work.instrument(span.clone()).await;
+    set_status(&span, &result);
+    result
+}
+
+/// Marks `span` as failed if `result` is an error.
+pub(crate) fn set_status<T, E>(span: &Span, result: &Result<T, E>) {
+    if result.is_err() {
+        span.record("otel.status_code", "error");
+    }
+}
 
 /// Whether this task works for a request that is traced.
 pub(crate) fn is_within() -> bool {

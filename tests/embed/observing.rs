@@ -182,6 +182,40 @@ async fn findings_name_a_failing_loader_and_the_queue_of_a_blocked_key_actor() {
 }
 
 #[tokio::test]
+async fn a_finding_names_a_key_actor_that_cannot_start() {
+    let app = App::new();
+    let cluster = app.start(1, patient()).await;
+    let client = cluster.client(0);
+    app.probe.running.lock().unwrap().insert(key("taken"));
+    count(&client, &key("taken"), Request::Add(1)).await.unwrap_err();
+    let (severity, message) = finding(&client, "actor_start_failing").await.unwrap();
+    assert!(severity == Severity::Warning && message.contains("two instances of taken"), "{message}");
+    app.probe.running.clear_poison();
+    count(&client, &key("free"), Request::Add(1)).await.unwrap();
+    assert_eq!(finding(&client, "actor_start_failing").await.unwrap().0, Severity::Note);
+}
+
+#[cfg(feature = "sqlite")]
+#[tokio::test]
+async fn a_finding_names_a_table_of_messages_that_cannot_be_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("actors.db");
+    let store = datad_gossip::durable_actors::SqliteStore::open(&file).await.unwrap();
+    let cluster = Cluster::with_config(1, patient(), move |_, node| node.durable::<Guest>(store.clone()));
+    let cluster = cluster.await.unwrap();
+    let client = cluster.client(0);
+    client.durable::<Guest>("a").ask(Step::Remind).await.unwrap();
+    let database = rusqlite::Connection::open(&file).unwrap();
+    database.execute_batch("ALTER TABLE datad_messages RENAME COLUMN due_ms TO due").unwrap();
+    eventually("it is named", || async { finding(&client, "message_poll_failing").await.is_some() }).await;
+    let (severity, message) = finding(&client, "message_poll_failing").await.unwrap();
+    assert!(severity == Severity::Error && message.contains("due_ms"), "{message}");
+    assert!(client.app().await.actors[0].total.durable.as_ref().unwrap().oldest_due_ms >= Some(5_000));
+    database.execute_batch("ALTER TABLE datad_messages RENAME COLUMN due TO due_ms").unwrap();
+    eventually("it ends", || async { finding(&client, "message_poll_failing").await.is_none() }).await;
+}
+
+#[tokio::test]
 async fn inspecting_an_actor_shows_its_state_and_timers_and_does_not_start_it() {
     let app = App::new();
     let mut cluster = app.start(1, patient()).await;
@@ -331,7 +365,7 @@ mod traces {
     use std::sync::Mutex;
 
     use datad_gossip::TRACES;
-    use opentelemetry::trace::TracerProvider;
+    use opentelemetry::trace::{Status, TracerProvider};
     use opentelemetry_sdk::{
         error::OTelSdkResult,
         trace::{SdkTracerProvider, SpanData, SpanExporter},
@@ -381,6 +415,8 @@ mod traces {
             observer.durable::<Guest>("a").ask_once("1", Step::Visit).await.unwrap();
             count(&observer, &key("a"), Request::Call(key("b"))).await.unwrap();
             app.squares.at(&observer).get(&3).await.unwrap();
+            app.squares.at(&observer).get(&13).await.unwrap_err();
+            observer.durable::<Guest>("a").ask(Step::Fail).await.unwrap_err();
         };
         request.instrument(tracing::info_span!("request")).await;
         for path in [
@@ -392,6 +428,10 @@ mod traces {
             "request > get > answer > loader > query",
         ] {
             eventually(path, || async { collector.paths().iter().any(|found| found == path) }).await;
+        }
+        for name in ["get", "loader", "handle"] {
+            let has_failed = |span: &SpanData| span.name == name && matches!(span.status, Status::Error { .. });
+            eventually(name, || async { collector.0.lock().unwrap().iter().any(has_failed) }).await;
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures::FutureExt;
 use tokio::time::timeout;
-use tracing::{Instrument, debug, error, error_span, warn};
+use tracing::{Instrument, debug, error, error_span, field::Empty, warn};
 
 use super::{
     codec::Value,
@@ -46,9 +46,9 @@ impl Local {
                 .map_err(|_| format!("timed out after {limit:?} {}", self.subject(&gets[0])))?
         });
         let cache = &self.settings.name;
-        let traced = trace::span_within!("loader", cache, key = %key_text(&gets[0].key), keys = gets.len(), node = %shared.context.name);
+        let traced = trace::span_within!("loader", cache, key = %key_text(&gets[0].key), keys = gets.len(), node = %shared.context.name, otel.status_code = Empty);
         let logged = error_span!(parent: &traced, "cache", name = %cache, key = %key_text(&gets[0].key));
-        let load = load.instrument(logged).instrument(traced);
+        let load = trace::with_status(traced, load.instrument(logged));
         // For the detection of cycles, a batch counts as the loader of its first key.
         let task = self.task_id(&gets[0].id);
         let delegate =

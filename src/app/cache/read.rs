@@ -14,7 +14,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
-use tracing::Instrument;
+use tracing::{Instrument, field::Empty};
 
 use super::{
     batch::Batch,
@@ -74,8 +74,8 @@ impl Local {
             let has_lease = self.acquire_lease().await;
             self.read(&get, Role::Caller, has_lease).await
         };
-        let span = trace::span!("get", cache = self.settings.name, key = %key_text(&get.key));
-        self.deliver(&get, read.boxed()).instrument(span).await
+        let span = trace::span!("get", cache = self.settings.name, key = %key_text(&get.key), otel.status_code = Empty);
+        trace::with_status(span, self.deliver(&get, read.boxed())).await
     }
 
     pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<ReadResult> {

@@ -116,7 +116,7 @@ impl Host {
         self.check_store().await?;
         let stored = self.monitor.load(&StateId::of(self.name(), &key)).await?;
         let record = stored.state.as_deref().map(OldState::parse).transpose();
-        let record = record.map_err(|error| format!("the row is no state of a durable actor: {error}"))?;
+        let record = record.map_err(|error| error.to_string())?;
         let encoded = |record: &OldState| self.behavior.readable(record).unwrap_or_else(|| record.encoded().clone());
         let state = record.map(|record| (record.version(), encoded(&record)));
         Ok(StateRow { version: stored.version, state, has_messages: self.monitor.messages().is_ok() })

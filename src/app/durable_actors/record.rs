@@ -69,7 +69,8 @@ impl OldState {
     }
 
     pub(super) fn parse(record: &[u8]) -> anyhow::Result<Self> {
-        Ok(ciborium::from_reader(record)?)
+        ciborium::from_reader(record)
+            .map_err(|error| anyhow::anyhow!("the row is damaged, or another program has written it: {error}"))
     }
 }
 

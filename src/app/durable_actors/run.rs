@@ -95,6 +95,7 @@ impl InUse {
             slot.last_change = barrier;
             effect = Effect::Change(opener);
         }
+        trace::set_status(&span, &result);
         let call = Call { port, result, effect, is_repeatable, span };
         let needs_check = host.settings.confirms_reads || !is_plain_call;
         if !needs_check && change.is_none() && self.commits().is_saved(*epoch) {

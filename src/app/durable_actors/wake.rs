@@ -134,8 +134,12 @@ impl Host {
                 Err(reason) if is_host && others_have_messages && self.monitor.is_identified() => Err(reason),
                 _ => Ok(None),
             };
-            if let Err(error) = &result {
-                self.log_failed_poll(error);
+            match &result {
+                Ok(_) => self.backlog().poll_answered(),
+                Err(error) => {
+                    self.backlog().poll_failed(self.shared().context.uptime(), error);
+                    self.log_failed_poll(error);
+                }
             }
             self.update_backlog(result.unwrap_or_default());
             let changed = self.shared().lookup.view.wait_for(|_| self.group().placement != group.placement);
@@ -150,7 +154,9 @@ impl Host {
         let mut oldest: Option<(Key, Duration)> = None;
         loop {
             let began = Instant::now();
+            self.backlog().poll_sent(self.shared().context.uptime());
             let mut page = self.monitor.request(store.due(self.name(), after.as_ref(), POLL_ROWS_MAX)).await?;
+            self.backlog().poll_answered();
             let group = self.group();
             let delay_ms = if self.may_be_cut_off() { MINORITY_DELAY_MS } else { 0 };
             for due in page.iter().filter(|due| due.overdue_ms >= Some(delay_ms)) {

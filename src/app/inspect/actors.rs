@@ -92,11 +92,15 @@ impl Actors {
     /// # Errors
     /// See [`InspectError`]. An id that no actor has is no error; see [`ActorInfo::exists`].
     pub async fn inspect(&self, id: &str) -> Result<ActorInfo, InspectError> {
-        let keys = self.keys_of(id, self.is_durable().await?)?;
+        let keys = self.keys_of(id, self.is_durable().await?).await?;
         let first = self.inspect_key(&keys[0], None).await?;
-        let Some(other) = keys.get(1).filter(|_| !first.exists()) else { return Ok(first) };
-        let second = self.inspect_key(other, None).await?;
-        Ok(if second.exists() { second } else { first })
+        for key in keys[1..].iter().filter(|_| !first.exists()) {
+            let other = self.inspect_key(key, None).await?;
+            if other.exists() {
+                return Ok(other);
+            }
+        }
+        Ok(first)
     }
 
     /// Lists up to 100 messages and timers that wait for the actor `id`, or for any actor of the type.
@@ -106,7 +110,7 @@ impl Actors {
     pub async fn pending(&self, id: Option<&str>, after: Option<Cursor>) -> Result<Page<PendingMessage>, InspectError> {
         self.require_durable().await?;
         let Some(id) = id else { return self.durable().pending(after).await };
-        let mut keys = self.keys_of(id, true)?;
+        let mut keys = self.keys_of(id, true).await?;
         if let Some(cursor) = &after {
             keys.sort_by_key(|key| key.unescape() != cursor.id);
             return self.durable().pending_at(&keys[0], after).await;
@@ -126,7 +130,7 @@ impl Actors {
     /// See [`InspectError`]. It may have been deleted all the same.
     pub async fn discard(&self, id: &str, message: MessageId) -> Result<bool, InspectError> {
         self.require_durable().await?;
-        for key in self.keys_of(id, true)? {
+        for key in self.keys_of(id, true).await? {
             if self.durable().discard_at(key, message).await? {
                 return Ok(true);
             }
@@ -185,11 +189,21 @@ impl Actors {
     }
 
     /// Returns the keys that `id` may stand for; at least one.
-    fn keys_of(&self, id: &str, is_durable: bool) -> Result<Vec<Key>, InspectError> {
-        let texts = if is_durable { ids::candidates(id) } else { vec![id.to_owned()] };
+    async fn keys_of(&self, id: &str, is_durable: bool) -> Result<Vec<Key>, InspectError> {
+        let mut texts = if is_durable { ids::candidates(id) } else { ids::key_candidates(id) };
+        if is_durable {
+            texts.extend(self.reordered(id).await);
+        }
         let first = Key::escape(&texts[0])
             .map_err(|error| self.durable().invalid(format!("the id cannot be used: {error}")))?;
-        Ok([first].into_iter().chain(texts.get(1).and_then(|text| Key::escape(text).ok())).collect())
+        Ok([first].into_iter().chain(texts[1..].iter().filter_map(|text| Key::escape(text).ok())).collect())
+    }
+
+    /// Returns `id` with its fields in the type's order, if it has any. An id need not be `Deserialize`, so only stored ones show that order.
+    async fn reordered(&self, id: &str) -> Option<String> {
+        let value = serde_json::from_str(id).ok().filter(|_| id.contains('{'))?;
+        let stored = self.durable().ids(None).await.ok()?;
+        stored.items.iter().find_map(|model| ids::ordered_like(&value, &model.to_string()))
     }
 
     async fn require_durable(&self) -> Result<(), InspectError> {

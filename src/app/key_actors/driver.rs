@@ -227,6 +227,7 @@ impl Driver {
             started = isolated(self.start_with_baseline(&grant)).boxed() => started,
             () = overdue => Err("pre_start exceeded the handoff timeout".to_owned()),
         };
+        self.host.meter.record_start(&self.key, started.as_ref().err().map(String::as_str));
         let superseded = match started {
             Ok(((instance, ended), blank)) => {
                 let fence = grant.fence;

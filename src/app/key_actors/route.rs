@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument;
 
 use super::{
     attempt::{self, Delivery, Sent, Unanswered},
@@ -31,6 +30,7 @@ use crate::{
     key::{Key, NodeName},
     request::Undelivered,
     route_error::{Attempt, AttemptError, RouteError, retry_after},
+    util::trace,
 };
 
 /// A call to a durable actor that still waits is withdrawn this long before its timeout, so that it ends with a known outcome.
@@ -68,7 +68,7 @@ struct Progress {
 impl Route<'_> {
     /// Sends `request`. The future is boxed, so that it is compiled in this crate.
     pub(crate) fn ask(&self, request: Payload) -> BoxFuture<'_, Result<Payload, Unanswered>> {
-        Box::pin(self.ask_within_timeout(request).instrument(spans::ask(self.protocol.name(), self.key)))
+        Box::pin(trace::with_status(spans::ask(self.protocol.name(), self.key), self.ask_within_timeout(request)))
     }
 
     async fn ask_within_timeout(&self, request: Payload) -> Result<Payload, Unanswered> {

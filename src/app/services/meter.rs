@@ -75,6 +75,14 @@ impl Meter {
         self.statistics().errors.record(self.now(), 1, &key.unescape(), error);
     }
 
+    /// Records the start of a key actor, with its error if it has failed.
+    pub(crate) fn record_start(&self, key: &Key, error: Option<&str>) {
+        match error {
+            Some(error) => self.statistics().starts.record(self.now(), 1, &key.unescape(), error),
+            None => self.statistics().starts.succeeded(),
+        }
+    }
+
     pub(crate) fn record_loss(&self, key: &Key, reason: &str) {
         self.shared.context.services.actor_state_losses.fetch_add(1, Relaxed);
         self.statistics().losses.record(self.now(), 1, &key.unescape(), reason);

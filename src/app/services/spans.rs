@@ -7,7 +7,7 @@
 //!
 //! Those belong to [traces](crate::util::trace), and are off unless a program subscribes to them. The span `actor` is for log lines.
 
-use tracing::{Span, error_span};
+use tracing::{Span, error_span, field::Empty};
 
 use crate::{
     key::{Key, NodeName},
@@ -17,12 +17,12 @@ use crate::{
 
 /// Returns the span of a call at its caller.
 pub(crate) fn ask(actor: &str, key: &Key) -> Span {
-    trace::span!("ask", actor, id = %id(key))
+    trace::span!("ask", actor, id = %id(key), otel.status_code = Empty)
 }
 
 /// Returns the span of a call or a message at its host, from its arrival until its save.
 pub(crate) fn handle(actor: &str, key: &Key, node: &NodeName) -> Span {
-    trace::span!("handle", actor, id = %id(key), %node)
+    trace::span!("handle", actor, id = %id(key), %node, otel.status_code = Empty)
 }
 
 /// Returns the span that names an actor in its handler's log lines. It has the highest level, so that lines of any level have it.

@@ -60,6 +60,8 @@ pub(crate) fn diagnose_app(view: &View, reports: &BTreeMap<NodeName, AppReport>)
 fn diagnose_type(name: &str, reports: &Reports<'_, ActorReport>) -> Vec<Finding> {
     let durable = Vec::from_iter(reports.iter().filter_map(|(node, actor)| Some((*node, actor.durable.as_ref()?))));
     let mut findings = Vec::from_iter(failing_rows(name, &durable));
+    findings.extend(failing_poll(name, &durable));
+    findings.extend(failing_start(name, reports));
     findings.extend(blocked_handler(name, reports));
     findings.extend(stuck_message(name, &durable));
     findings.extend(overloaded_actor(name, reports));
@@ -108,6 +110,30 @@ fn failing_rows(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Find
     let message = format!("{node}{others} could not load or save {actor}, last {when} ago{cause}");
     let advice = "check the database's log; if the state cannot be decoded, deploy a version that can";
     Some(Finding { severity: severity_of(incident), kind: "store_errors", node: Some(node.clone()), message, advice })
+}
+
+/// Reports that messages and timers cannot be found, unless the whole store fails.
+fn failing_poll(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let working = reports.iter().filter(|(_, durable)| durable.outage.is_none());
+    let polls = working.filter_map(|(node, durable)| Some((*node, durable.failing_poll.as_ref()?)));
+    let (node, poll) = polls.max_by_key(|(_, poll)| poll.ago)?;
+    let duration = time(poll.ago);
+    let cause = cause(poll.error.as_deref());
+    let message = format!("{node} has been unable to read the messages and timers of {name} for {duration}{cause}");
+    let advice = "they wait until it can; check the rights and locks on the table of messages";
+    Some(Finding { severity: Severity::Error, kind: "message_poll_failing", node: Some(node.clone()), message, advice })
+}
+
+fn failing_start(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {
+    let incidents = reports.iter().filter_map(|(node, actor)| Some((*node, actor.start_error.as_ref()?)));
+    let (node, incident, others) = worst_incident(incidents)?;
+    let actor = subject(name, incident.id.as_deref());
+    let when = time(incident.ago);
+    let cause = cause(incident.error.as_deref());
+    let message = format!("{node}{others} could not start {actor}, last {when} ago{cause}");
+    let advice = "check what its `pre_start` calls, from that node; the next call tries again";
+    let severity = severity_of(incident);
+    Some(Finding { severity, kind: "actor_start_failing", node: Some(node.clone()), message, advice })
 }
 
 fn blocked_handler(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {

@@ -8,12 +8,12 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{
     change::{Change, MessageId, QueueId},
     message_tables::StoredMessage,
-    report::{DurableReport, StuckMessage, Waiting},
+    report::{DurableReport, Incident, StuckMessage, Waiting},
     statistics::ERROR_CHARACTERS_MAX,
 };
 use crate::{key::Key, syntax::printable::shortened};
 
-/// A message that has failed, and is this old, counts as stuck.
+/// A message that has failed, and is this old, counts as stuck. So does a poll.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// The most failing queues that are remembered. Each takes about a kilobyte.
 const FAILING_MAX: usize = 10_000;
@@ -25,6 +25,9 @@ const RETRY_GRACE: Duration = Duration::from_secs(10);
 pub(crate) struct Backlog {
     /// The receiver of the oldest due message and its age, according to the latest poll.
     oldest_due: Option<(Key, Duration)>,
+    /// Since when the poll has had no answer from the store.
+    unanswered_since: Option<Duration>,
+    poll_error: Option<String>,
     /// By receiver and queue.
     failing: BTreeMap<(Key, String), Failing>,
 }
@@ -63,6 +66,21 @@ impl Backlog {
     /// Records the oldest due message that a poll has found, and its age.
     pub(crate) fn polled(&mut self, oldest: Option<(Key, Duration)>) {
         self.oldest_due = oldest;
+    }
+
+    pub(crate) fn poll_sent(&mut self, now: Duration) {
+        self.unanswered_since.get_or_insert(now);
+    }
+
+    /// Records that the store has answered a poll, or that this node needs none.
+    pub(crate) fn poll_answered(&mut self) {
+        self.unanswered_since = None;
+        self.poll_error = None;
+    }
+
+    pub(crate) fn poll_failed(&mut self, now: Duration, error: &str) {
+        self.poll_sent(now);
+        self.poll_error = Some(shortened(error, ERROR_CHARACTERS_MAX));
     }
 
     pub(crate) fn failed(&mut self, now: Duration, key: &Key, queue: &str, attempt: &FailedAttempt<'_>) {
@@ -119,6 +137,7 @@ impl Backlog {
         let oldest = failing.map(|(age, key, _)| (age, key)).chain(due).max();
         DurableReport {
             oldest_due: oldest.map(|(age, key)| Waiting { age, id: Some(key.unescape().into_owned()) }),
+            failing_poll: self.failing_poll(now),
             stuck_messages: stuck.clone().count() as u64,
             stuck: stuck.max_by_key(|(age, ..)| *age).map(|(age, key, failing)| StuckMessage {
                 age,
@@ -129,6 +148,12 @@ impl Backlog {
             }),
             ..DurableReport::default()
         }
+    }
+
+    fn failing_poll(&self, now: Duration) -> Option<Incident> {
+        let ago = now.saturating_sub(self.unanswered_since?);
+        let error = self.poll_error.clone().unwrap_or_else(|| "the query has not returned".to_owned());
+        (ago >= STUCK_AFTER).then_some(Incident { ago, is_current: true, id: None, error: Some(error) })
     }
 
     fn forget(&mut self, key: &Key, is_gone: impl Fn(&str, &Failing) -> bool) {

@@ -53,6 +53,8 @@ pub(crate) struct ActorReport {
     pub(crate) recent_latencies: Latencies,
     pub(crate) errors: u64,
     pub(crate) error: Option<Incident>,
+    /// The latest key actor that did not start.
+    pub(crate) start_error: Option<Incident>,
     /// The sum of all queues.
     pub(crate) queued: u64,
     /// The longest first.
@@ -82,6 +84,8 @@ pub(crate) struct DurableReport {
     pub(crate) outage: Option<Outage>,
     /// The message or timer that has been due for longest, including those that wait for a retry.
     pub(crate) oldest_due: Option<Waiting>,
+    /// Set while the due messages cannot be read. Its time is that of the first failure.
+    pub(crate) failing_poll: Option<Incident>,
     pub(crate) stuck_messages: u64,
     /// The oldest of those.
     pub(crate) stuck: Option<StuckMessage>,
@@ -147,7 +151,7 @@ impl AppReport {
             cache.oldest_load.iter_mut().for_each(Waiting::redact);
         }
         for actor in &mut self.actors {
-            actor.error.iter_mut().chain(&mut actor.loss).for_each(Incident::redact);
+            actor.error.iter_mut().chain(&mut actor.start_error).chain(&mut actor.loss).for_each(Incident::redact);
             actor.oldest_handler.iter_mut().for_each(Waiting::redact);
             for queue in &mut actor.longest_queues {
                 queue.id = None;
@@ -158,8 +162,14 @@ impl AppReport {
 }
 
 impl DurableReport {
+    /// Returns how late the latest message is, or may be if none can be read.
+    pub(crate) fn lateness(&self) -> Option<Duration> {
+        let known = self.oldest_due.as_ref().map(|due| due.age);
+        known.max(self.failing_poll.as_ref().map(|poll| poll.ago))
+    }
+
     fn redact(&mut self) {
-        self.store_error.iter_mut().for_each(Incident::redact);
+        self.store_error.iter_mut().chain(&mut self.failing_poll).for_each(Incident::redact);
         self.oldest_due.iter_mut().for_each(Waiting::redact);
         if let Some(outage) = self.outage.as_mut().filter(|outage| outage.is_private) {
             outage.error = None;

@@ -35,6 +35,7 @@ pub(crate) struct ActorStatistics {
     /// `latencies` at the start of the previous and of the running period.
     marks: [Latencies; 2],
     pub(crate) errors: Failures,
+    pub(crate) starts: Failures,
     pub(crate) losses: Failures,
     dead_hosts: u64,
     dead_host: Option<(NodeName, Duration)>,
@@ -97,6 +98,7 @@ impl ActorStatistics {
             recent_latencies: self.latencies.combine(self.marks[0], u64::saturating_sub),
             errors: self.errors.count,
             error: self.errors.latest(now),
+            start_error: self.starts.latest(now),
             losses: self.losses.count,
             loss: self.losses.latest(now),
             dead_hosts: self.dead_hosts,

@@ -60,7 +60,7 @@ const DURABLE: &[Metric<DurableReport>] = &[
         u8::from(it.outage.is_some()).into()
     }),
     ("actor_oldest_due_seconds", Gauge, "Age of the oldest message or timer that is due or awaits a retry", |it| {
-        age(it.oldest_due.as_ref())
+        it.lateness().unwrap_or_default().as_secs_f64()
     }),
     ("actor_stuck_messages", Gauge, "Messages and timers that have been failing for 5 s", |it| {
         it.stuck_messages as f64
