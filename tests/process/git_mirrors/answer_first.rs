@@ -1,6 +1,6 @@
 //! A client waits only for what it wants, and the mirror follows by itself.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use datad_gossip::{
     config::{NodeConfig, Profile},

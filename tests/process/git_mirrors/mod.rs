@@ -54,7 +54,8 @@ impl Mirrored {
 
     /// Points `reference` at a commit with these files, and returns their blobs.
     async fn push_files(&self, reference: &str, count: usize, bytes: u32) -> Vec<String> {
-        let (file, mut blobs) = (self.upstream.bare(REPO).join("content"), Vec::new());
+        let file = self.upstream.bare(REPO).join("content");
+        let mut blobs = Vec::new();
         self.at_origin(&["read-tree", "main"]).await;
         for number in 0..count {
             std::fs::write(&file, noise(bytes)).unwrap();
