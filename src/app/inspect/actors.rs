@@ -71,7 +71,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
 
 impl Actors {
     /// Lists up to 1,000 ids: of durable actors with a stored state, or of running key actors. Start with `None`, and continue with
-    /// [`Page::next`]. A key actor that moves meanwhile may be missed.
+    /// [`Page::next`]. A key actor that moves during the listing may be missed.
     ///
     /// # Errors
     /// See [`InspectError`].

@@ -5,7 +5,7 @@
 //!        '-> register a download --> fetch, with the tags on it --> lock, commit --> end the download
 //! ```
 //!
-//! Invariant: a download is registered under the lock of the references, and ends after its commit. So whoever holds that lock
+//! Invariant: a download is registered under the lock of the references, and ends after its commit. So a task that holds that lock
 //! finds each tip either in the references or in a download, unless nobody has it.
 
 use std::{collections::BTreeSet, time::Duration};
