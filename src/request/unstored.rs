@@ -16,10 +16,10 @@ use tracing::{Instrument, debug, error};
 
 use super::{local::serve_local, origin_gate::gate_of, scoped_update, served_early};
 use crate::{
-    core::updater::Source,
+    core::updater::{Query, Source},
     key::Key,
     net::wire::{Purpose, Rejection},
-    provider::{self, Body, LISTED, Provider, Scoped, Unstored, UpdateError, UpdateReason, VALIDATION},
+    provider::{self, Body, LISTED, Provider, Scoped, ServeError, Unstored, UpdateError, UpdateReason, VALIDATION},
     runtime::{Shared, validations::KeyPart},
     util::{body::guarded, trace},
 };
@@ -80,6 +80,11 @@ async fn relay(
         Ok(Ok(response)) => response?,
         Ok(Err(error)) => {
             debug!(%key, %error, "cannot relay a request");
+            if matches!(&error, ServeError::Failed(cause) if matches!(cause.downcast_ref(), Some(UpdateError::NotFound)))
+            {
+                let ttl = shared.context.config.not_found_ttl;
+                shared.routing.origins.backoff().suspend(shared.context.uptime(), key, Query::Relay, ttl);
+            }
             return None;
         }
         Err(_) => {
@@ -98,8 +103,10 @@ fn may_relay(shared: &Shared, key: &Key) -> bool {
     let now = shared.context.uptime();
     let has_just_failed =
         routing.origins.backoff().cached_reply(now, key, Source::Origin, UpdateReason::Request).is_some();
+    let was_not_found = routing.origins.backoff().suspended_until(now, key, Query::Relay).is_some();
     !shared.context.is_offline
         && !has_just_failed
+        && !was_not_found
         && shared.disk.space.oversize(key).is_none()
         && routing.pending_fetches.table().has_room(key)
 }

@@ -116,7 +116,7 @@ async fn an_origin_that_is_down_is_502_with_the_reason_until_it_is_back() {
         assert_eq!(answer.status, StatusCode::BAD_GATEWAY, "{}", answer.text());
         let problem = answer.problem();
         let detail = problem["detail"].as_str().unwrap();
-        assert!(detail.contains("unable to access") || detail.contains("Empty reply"), "{problem}");
+        assert!(detail.contains("request to 127.0.0.1") && detail.to_lowercase().contains("connection"), "{problem}");
         assert!(!answer.header("retry-after").is_empty());
     }
     upstream.set_down(false);

@@ -1,9 +1,12 @@
 //! The programs that a node has started end with it, even when it is killed: otherwise they would
 //! go on writing into mirrors that the restarted node cleans up.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use super::harness::{Cluster, QUICK, Upstream, eventually, get};
+
+/// This route waits for the mirror.
+const BUNDLE: &str = "/org/repo/info/bundle";
 
 /// Ids and command lines of the processes that have `folder` in their command lines, and of all in
 /// their process groups.
@@ -31,12 +34,13 @@ fn at_work(folder: &Path) -> Vec<(String, String)> {
 async fn git_and_what_it_has_started_end_with_a_node_that_is_killed() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("file", b"content")]).await;
-    upstream.set_delay(Duration::from_secs(600));
+    upstream.set_only_protocol_0();
+    upstream.let_through(10);
     let mut cluster = Cluster::start(1, QUICK, &["--git", &upstream.git_template()]).await;
     let (port, data) = (cluster.nodes[0].http, cluster.nodes[0].data.clone());
-    let asking = tokio::spawn(async move { get(port, "/org/repo/info/refs?service=git-upload-pack").await });
+    let asking = tokio::spawn(async move { get(port, BUNDLE).await });
     eventually("git talks to the upstream", async || {
-        upstream.requests() > 0 && at_work(&data).iter().any(|(_, line)| line.contains("remote-http"))
+        upstream.packs("org/repo") > 0 && at_work(&data).iter().any(|(_, line)| line.contains("remote-http"))
     })
     .await;
     let before = at_work(&data);
@@ -50,30 +54,31 @@ async fn git_and_what_it_has_started_end_with_a_node_that_is_killed() {
     cluster.nodes[0].kill9();
     eventually("they have ended", async || before.iter().all(|(id, _)| !lives(id))).await;
     asking.abort();
-    upstream.set_delay(Duration::ZERO);
+    upstream.let_through(usize::MAX);
     cluster.nodes[0].restart().await;
-    assert_eq!(get(port, "/org/repo/info/refs?service=git-upload-pack").await.unwrap().status, 200);
+    assert_eq!(get(port, BUNDLE).await.unwrap().status, 200);
 }
 
 #[tokio::test]
 async fn a_fetch_that_hangs_ends_with_the_last_request_that_waits_for_it() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("file", b"content")]).await;
-    upstream.set_delay(Duration::from_secs(600));
+    upstream.set_only_protocol_0();
+    upstream.let_through(10);
     let config = QUICK.replace("request_patience = \"25s\"", "request_patience = \"4s\"");
     let config = format!("{config}stalled_fetch_patience = \"2s\"\n");
     let cluster = Cluster::start(1, &config, &["--git", &upstream.git_template()]).await;
     let (port, data) = (cluster.nodes[0].http, cluster.nodes[0].data.clone());
-    let asking = tokio::spawn(async move { get(port, "/org/repo/info/refs?service=git-upload-pack").await });
+    let asking = tokio::spawn(async move { get(port, BUNDLE).await });
     eventually("git talks to the upstream", async || {
-        upstream.requests() > 0 && at_work(&data).iter().any(|(_, line)| line.contains("remote-http"))
+        upstream.packs("org/repo") > 0 && at_work(&data).iter().any(|(_, line)| line.contains("remote-http"))
     })
     .await;
     asking.abort();
     eventually("git is ended", async || at_work(&data).is_empty()).await;
     eventually("the claim is withdrawn", async || cluster.nodes[0].status().await.unwrap()["fetching"] == 0).await;
-    upstream.set_delay(Duration::ZERO);
-    assert_eq!(get(port, "/org/repo/info/refs?service=git-upload-pack").await.unwrap().status, 200);
+    upstream.let_through(usize::MAX);
+    assert_eq!(get(port, BUNDLE).await.unwrap().status, 200);
 }
 
 fn lives(id: &str) -> bool {

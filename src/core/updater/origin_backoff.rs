@@ -56,6 +56,8 @@ pub(crate) enum Source {
 pub(crate) enum Query {
     Head,
     Probe,
+    /// A client's request, passed on before the key is held.
+    Relay,
     /// A fetch that no client waits for.
     Repair,
     /// A refresh in search of this part or version.
@@ -230,7 +232,7 @@ impl OriginBackoff {
     /// Forgets the failures of `key`. A rate limit stays, because only the origin can lift it.
     pub(crate) fn reset(&mut self, key: &Key) {
         self.failures.remove(key);
-        for query in [Query::Head, Query::Repair] {
+        for query in [Query::Head, Query::Relay, Query::Repair] {
             self.suspended.remove(&(key.clone(), query));
         }
     }

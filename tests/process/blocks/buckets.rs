@@ -43,9 +43,12 @@ async fn a_file_that_is_first_read_by_a_small_range_gets_small_blocks() {
         until_stored(&cluster, &file, 2, 2).await;
         assert!(origin.ranges(&name).iter().map(Range::len).sum::<usize>() < MIB + MIB / 8);
 
-        for start in [0, MIB, 2 * MIB] {
+        for start in [0, MIB] {
             assert_range(node, &file, &content, start..start + MIB).await;
         }
+        // A node tells a sequential read by the blocks that it knows to be cached.
+        until_stored(&cluster, &file, 6, 2).await;
+        assert_range(node, &file, &content, 2 * MIB..3 * MIB).await;
         eventually("it reads ahead", || async { origin.ranges(&name).iter().any(|range| range.start == 3 * MIB) })
             .await;
         assert_serves(node, &file, &content).await;

@@ -54,6 +54,7 @@ type Sent = Response<UnsyncBoxBody<Bytes, io::Error>>;
 struct Asked {
     delay: Duration,
     down: bool,
+    only_protocol_0: bool,
     /// The `Authorization` that requests have to carry.
     authorization: Option<String>,
     /// The number of requests that carried any `Authorization`.
@@ -164,6 +165,11 @@ impl Upstream {
     /// While down, connections are closed as soon as they are made.
     pub(crate) fn set_down(&self, down: bool) {
         self.asked().down = down;
+    }
+
+    /// Acts as a server without git's protocol 2, for which a node runs `git clone` and `git fetch`.
+    pub(crate) fn set_only_protocol_0(&self) {
+        self.asked().only_protocol_0 = true;
     }
 
     /// Answers only requests that carry this as `Authorization`.
@@ -387,11 +393,14 @@ fn file(state: &State, path: &str, request: &Request<Incoming>) -> Response<Full
 }
 
 async fn repository(state: &State, path: &str, request: Request<Incoming>) -> io::Result<Response<Full<Bytes>>> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
     let key = path.split_once(".git/").map_or(path, |(key, _)| key).to_owned();
     {
         let mut asked = state.asked.lock().unwrap();
+        if asked.only_protocol_0 {
+            parts.headers.remove("git-protocol");
+        }
         if path.ends_with("/info/refs") {
             *asked.advertised.entry(key).or_default() += 1;
         } else if path.ends_with("/git-upload-pack") && !contains(&body, b"command=ls-refs") {

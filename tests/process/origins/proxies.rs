@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     harness::{Checkout, Cluster, Tls, Upstream, eventually, get, port, send},
-    mock::Mock,
+    mock::{Mock, response},
 };
 
 const REFS: &str = "info/refs?service=git-upload-pack";
@@ -105,6 +105,8 @@ async fn assert_files_are_current(upstream: &Upstream, cluster: &Cluster, case: 
 #[tokio::test]
 async fn each_proxy_setting_applies_to_clones_checks_and_mirrors() {
     let upstream = upstream().await;
+    // The node's own client lists the references, and git fetches.
+    upstream.set_only_protocol_0();
     let tls = Tls::before(&upstream).await;
     let (web, socks) = tokio::join!(Proxy::http(), Proxy::socks());
     let encrypted = Tls::self_signed(web.address.parse().unwrap(), true).await;
@@ -227,7 +229,10 @@ async fn the_log_and_doctor_name_why_an_origin_fails() {
 
 #[tokio::test]
 async fn a_host_in_a_key_is_either_checked_or_sent_to_the_proxy() {
-    let proxy = Mock::start(None, |_| None).await;
+    // It is no smart server, so git has to list the references.
+    let is_node = |agent: &str| agent.contains("datad");
+    let proxy = Mock::start(None, move |request| is_node(request.header("user-agent")).then(|| response(200, &[], "")));
+    let proxy = proxy.await;
     let cluster = node(&["--git=http://{key}.git"], &format!("HTTP_PROXY={} no_proxy=.corp", proxy.url)).await;
     let node = &cluster.nodes[0];
     let host = unresolvable() + ".";
@@ -235,5 +240,5 @@ async fn a_host_in_a_key_is_either_checked_or_sent_to_the_proxy() {
     eventually("the node has checked it", || async { node.log().contains(&format!("cannot resolve {host}")) }).await;
     assert_eq!(proxy.count(|_| true), 0);
     assert_eq!(get(node.http, &format!("/{host}example/repo/{REFS}")).await.unwrap().status, 404);
-    assert!(proxy.count(|request| !request.header("user-agent").contains("datad")) > 0);
+    assert!(proxy.count(|request| !is_node(request.header("user-agent"))) > 0);
 }

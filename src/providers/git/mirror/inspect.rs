@@ -18,7 +18,7 @@ use crate::{
             process::stderr::is_shortage,
             protocol::{
                 listing::ListingBuilder,
-                object::Format,
+                object::{Format, ObjectId},
                 references::{HEAD, References},
             },
         },
@@ -48,7 +48,7 @@ impl Mirrors {
     }
 
     /// Returns the references in memory, if they are those of the stored version.
-    async fn cached(&self, key: &Key) -> Option<([u8; 32], References)> {
+    pub(super) async fn cached(&self, key: &Key) -> Option<([u8; 32], References)> {
         let (digest, references) = self.queries.references(key)?;
         self.store.settled_version(key).await.unwrap_or_default().is_of(digest).then_some((digest, references))
     }
@@ -102,13 +102,16 @@ impl Mirrors {
     }
 
     /// Returns whether the mirror has the object `id`, and references that are at least as new. During an update, only
-    /// objects that were found earlier count, because objects arrive before their references.
+    /// tips and objects that were found earlier count, because objects arrive before their references.
     pub(crate) async fn has_object(&self, key: &Key, id: &str) -> Result<bool, ProviderError> {
         if Format::of(id).is_none() {
             return Ok(false);
         }
         let is_idle = || self.activities.of(key).objects.try_write().is_ok();
         let version = self.store.settled_version(key).await.filter(|_| is_idle());
+        if version.is_none() && self.has_tip(key, id).await {
+            return Ok(true);
+        }
         let query = async {
             let path = path_text(&self.store.key_dir(key))?;
             let run = self.program.command(["--git-dir", &path, "cat-file", "-e", id], None);
@@ -116,11 +119,19 @@ impl Mirrors {
             if is_shortage(&outcome.stderr) {
                 return Err(ProviderError::new(outcome.stderr));
             }
-            Ok(outcome.success
-                && is_idle()
-                && self.store.settled_version(key).await.map(DataVersion::digest) == version.map(DataVersion::digest))
+            let is_unchanged = is_idle()
+                && self.store.settled_version(key).await.map(DataVersion::digest) == version.map(DataVersion::digest);
+            Ok(outcome.success && (is_unchanged || self.has_tip(key, id).await))
         };
         self.queries.has_object(key, version, id, query).await
+    }
+
+    /// Returns whether a committed reference is known to be at `id`. It waits for no update.
+    async fn has_tip(&self, key: &Key, id: &str) -> bool {
+        let Some((id, (_, references))) = ObjectId::parse(id.as_bytes()).zip(self.cached(key).await) else {
+            return false;
+        };
+        references.without_tips([id].into()).is_empty()
     }
 
     /// Returns whether `remote` is a repository with a HEAD.

@@ -52,7 +52,7 @@ async fn archives_are_built_once_and_contain_what_git_exports() {
     let id = lab.text("echo '* -export-subst' >.git/info/attributes; git rev-parse trunk").await;
     assert_golden(lab.node()).await;
     lab.get(&format!("archive/{id}.zip")).await;
-    assert_eq!(metric(lab.node(), "git_answers_made").await, 2);
+    assert_eq!(metric(lab.node(), "git_answers_made").await, 3, "the mirror's first pack, and two archives");
 
     let github = |route| lab.url(route).replacen("/-/", "/", 1);
     for (url, arguments) in [
