@@ -17,7 +17,7 @@ use super::harness::{Answer, Checkout, Cloning, Cluster, DEADLINE, QUICK, Upstre
 const REPO: &str = "some/repo";
 const PATH: &str = "/some/repo";
 /// The first request of a client of an old protocol.
-const WAITING: &str = "remote: Waiting for the mirror to be made";
+const WAITING: &str = "remote: Waiting for the mirror";
 /// The bytes that a slow origin sends.
 const SOME: usize = 100_000;
 
@@ -30,6 +30,13 @@ async fn slow() -> (Upstream, Cluster) {
     upstream.let_through(SOME);
     let config = QUICK.replace("\"25s\"", "\"4s\"");
     let cluster = Cluster::start(3, &config, &["--git", &upstream.git_template(), "--git-max-age=1h"]).await;
+    (upstream, cluster)
+}
+
+/// Like [`slow`], with an origin whose pack clients cannot read as it arrives. They wait for the mirror.
+async fn slow_and_old() -> (Upstream, Cluster) {
+    let (upstream, cluster) = slow().await;
+    upstream.set_only_protocol_0();
     (upstream, cluster)
 }
 
@@ -56,7 +63,7 @@ async fn until_all_wait(clones: &[Cloning]) {
 
 #[tokio::test]
 async fn a_clone_of_a_slow_repository_succeeds_on_every_node_and_shows_the_progress() {
-    let (upstream, cluster) = slow().await;
+    let (upstream, cluster) = slow_and_old().await;
     let kinds: [&[&str]; 3] = [&[], &["--mirror"], &["--filter=blob:none"]];
     let clones: Vec<_> = cluster
         .nodes
@@ -131,7 +138,7 @@ async fn shallow_clones_and_clients_of_old_protocols_wait_as_long() {
 
 #[tokio::test]
 async fn a_clone_whose_origin_breaks_off_fails_and_a_client_that_leaves_does_not_end_the_fetch() {
-    let (upstream, cluster) = slow().await;
+    let (upstream, cluster) = slow_and_old().await;
     let clones: Vec<_> = cluster.nodes.iter().map(|node| Cloning::start(node.http, PATH, &[], &[])).collect();
     until_all_wait(&clones).await;
     until_patience_has_passed(&cluster).await;

@@ -146,5 +146,5 @@ async fn a_key_with_a_host_in_a_private_network_is_refused_and_reveals_nothing_a
             assert!(!answer.text().contains(word), "{word}: {}", answer.text());
         }
     }
-    assert!(open.nodes[0].log().contains("unable to access"), "the operator sees the reason");
+    assert!(open.nodes[0].log().contains("refused"), "the operator sees the reason");
 }
