@@ -72,7 +72,7 @@ impl Mirrors {
         )?;
         let Some(response) = response else { return Ok(None) };
         // That of an earlier attempt may be broken.
-        self.pack_cache.forget(&self.store.key_dir(key));
+        self.pack_cache.forget_response(&self.first_pack_key(key));
         let Ok(response) = self.spool(key, Ok(response)).await else { return Ok(None) };
         let transfer = Transfer::new(self, staging.path(), remote, context);
         let scratch = transfer.scratch(&ids, &BTreeSet::new()).await?;
@@ -112,8 +112,11 @@ impl Mirrors {
         key: &Key,
         response: Result<Response<Body>, ServeError>,
     ) -> Result<Response<Body>, ServeError> {
-        let cache_key = CacheKey::immutable(&self.store.key_dir(key), "the first pack");
-        self.pack_cache.share(cache_key, || Priority::Normal, None, ready(response).boxed()).await
+        self.pack_cache.share(self.first_pack_key(key), || Priority::Normal, None, ready(response).boxed()).await
+    }
+
+    fn first_pack_key(&self, key: &Key) -> CacheKey {
+        CacheKey::immutable(&self.store.key_dir(key), "the first pack")
     }
 }
 

@@ -234,6 +234,11 @@ impl PackCache {
         self.retain(|cache_key| cache_key.key_dir != key_dir);
     }
 
+    /// Drops one response. Current readers are not affected.
+    pub(crate) fn forget_response(&self, dropped: &CacheKey) {
+        self.retain(|cache_key| cache_key != dropped);
+    }
+
     fn retain(&self, keep: impl Fn(&CacheKey) -> bool) {
         self.0.in_progress().retain(|cache_key, _| keep(cache_key));
         self.0.in_memory.retain(|cache_key, _| keep(cache_key));
