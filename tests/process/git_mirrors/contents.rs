@@ -28,6 +28,7 @@ async fn a_commit_that_no_reference_reaches_is_fetched_by_id_and_replicated() {
     }
     let (work, unknown) = (clone(&lab.cluster.nodes[0], &[]).await, "1".repeat(40));
     assert!(work.git(&["fetch", "origin", &unknown]).await.unwrap_err().contains("not our ref"));
+    lab.until_mirrored().await;
     let requests = lab.upstream.requests();
     work.git(&["fetch", "--no-tags", "origin", &unknown]).await.unwrap_err();
     assert!(lab.upstream.requests() - requests <= 1, "the miss is remembered, so there is at most a check");
@@ -62,11 +63,13 @@ async fn excluded_references_are_dropped_and_their_changes_cause_no_update() {
     let mut lab = Mirrored::start(1, "").await;
     let old = lab.push("refs/pull/1/head").await;
     assert!(listing(&lab.cluster.nodes[0], REPO).await.text().contains(&old));
+    lab.until_mirrored().await;
     lab.cluster.nodes[0].kill9();
     lab.cluster.nodes[0].with("--git-exclude-refs", "refs/pull/,refs/changes/");
     lab.cluster.nodes[0].restart().await;
     let node = &lab.cluster.nodes[0];
     assert!(!ls_remote(&url(node), 2).await.unwrap().contains("refs/pull"));
+    lab.until_mirrored().await;
 
     let (new, requests) = (lab.push("refs/changes/01/1/1").await, lab.upstream.requests());
     let work = clone(node, &[]).await;
