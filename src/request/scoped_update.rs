@@ -95,8 +95,9 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
         routing.counts.fetched(source, context.progress_bytes(), result.is_err());
         shared.traffic.usage.meter(key).count_fetched(context.progress_bytes());
     }
-    // Wants that were all here say nothing about the origin.
-    if !matches!(part, KeyPart::Wants(_)) || context.changed() != Some(false) {
+    // Applying an earlier listing says nothing about the origin, which may have failed or deleted the key since.
+    let has_asked_origin = result.is_err() || matches!(part, KeyPart::Named(_)) || context.progress_bytes() > 0;
+    if has_asked_origin || scoped.skipped(key).is_some() {
         routing.origins.record(key, result.as_ref().err());
     }
     let is_held =
