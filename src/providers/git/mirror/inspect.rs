@@ -121,7 +121,10 @@ impl Mirrors {
             }
             let is_unchanged = is_idle()
                 && self.store.settled_version(key).await.map(DataVersion::digest) == version.map(DataVersion::digest);
-            Ok(outcome.success && (is_unchanged || self.has_tip(key, id).await))
+            if is_unchanged {
+                return Ok(Some(outcome.success));
+            }
+            Ok(self.has_tip(key, id).await.then_some(true))
         };
         self.queries.has_object(key, version, id, query).await
     }

@@ -103,12 +103,14 @@ impl RepoQueries {
     }
 
     /// Returns whether `version` of a mirror has the object `id`. Without a version, only the cache is used. Cancel safe.
+    ///
+    /// `query` gives `None` if an update has interfered. That counts as absent, and is not cached.
     pub(super) async fn has_object(
         &self,
         key: &Key,
         version: Option<DataVersion>,
         id: &str,
-        query: impl Future<Output = Result<bool, ProviderError>>,
+        query: impl Future<Output = Result<Option<bool>, ProviderError>>,
     ) -> Result<bool, ProviderError> {
         let _permit = self.permits.acquire().await;
         let now = Instant::now();
@@ -118,7 +120,7 @@ impl RepoQueries {
             (Some(Presence::AbsentIn(checked)), Some(version)) if checked.is_same_data(version) => Ok(false),
             (_, None) => Ok(false),
             (_, Some(version)) => {
-                let is_present = query.await?;
+                let Some(is_present) = query.await? else { return Ok(false) };
                 self.record(key, id, if is_present { Presence::Present } else { Presence::AbsentIn(version) });
                 Ok(is_present)
             }
@@ -217,7 +219,7 @@ mod tests {
         let queries = RepoQueries::default();
         let version = Some(DataVersion::of_unknown_age("x"));
         let has = async |name, version, found| {
-            queries.has_object(&key(name), version, "id", async { Ok(found) }).await.unwrap()
+            queries.has_object(&key(name), version, "id", async { Ok(Some(found)) }).await.unwrap()
         };
         assert!(!has("a", None, true).await && has("a", version, true).await);
         assert!(has("a", None, false).await && !has("b", version, false).await);
