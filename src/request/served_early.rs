@@ -4,7 +4,7 @@ use crate::{
     core::{catalog::HlcTimestamp, registry::HolderState, updater::PendingFetch},
     key::Key,
     provider::{Scope, Unstored},
-    runtime::Shared,
+    runtime::{Shared, pending_fetches},
 };
 
 /// Records that a client is about to get `unstored`. Returns when that is durable.
@@ -24,8 +24,5 @@ pub(super) async fn lacking_tip(shared: &Shared, key: &Key, scope: &Scope) -> Op
 }
 
 pub(super) async fn last_forget(shared: &Shared, key: &Key) -> Option<HlcTimestamp> {
-    if !shared.lookup.policy.standing(key).forgotten {
-        return None;
-    }
-    Some(shared.ports.catalog.forget_of(key.clone()).await.ok()??.stamp.time)
+    pending_fetches::last_forget(&shared.lookup, &shared.ports.catalog, key).await
 }

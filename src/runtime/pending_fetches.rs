@@ -11,9 +11,10 @@ use std::{
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::context::Context;
+use super::{context::Context, lookup::Lookup, mailbox::Mailbox, ports::catalog};
 use crate::{
     core::{
+        catalog::HlcTimestamp,
         health::{Concern, Topic},
         updater::{PendingFetch, PendingFetches, truncate},
     },
@@ -151,6 +152,18 @@ impl SavedFetches {
         log.is_read = true;
         log
     }
+}
+
+/// Returns when `key` was last forgotten. A later forget ends a pending fetch.
+pub(crate) async fn last_forget(
+    lookup: &Lookup,
+    catalog: &Mailbox<catalog::Request>,
+    key: &Key,
+) -> Option<HlcTimestamp> {
+    if !lookup.policy.standing(key).forgotten {
+        return None;
+    }
+    Some(catalog.forget_of(key.clone()).await.ok()??.stamp.time)
 }
 
 fn encode(key: &Key, fetch: Option<&PendingFetch>) -> String {

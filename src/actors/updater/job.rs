@@ -32,7 +32,7 @@ use crate::{
         membership::Capability,
         registry::{ClaimState, HolderState, Versions},
         updater::{
-            OriginAccess, Work,
+            OriginAccess, PendingFetch, Work,
             fetch_plan::{self, Did, Ended, FetchRequest, Others, Seen, Step, Stop},
         },
     },
@@ -41,10 +41,10 @@ use crate::{
         disk_watch::measure,
         peer_client::{NotHeld, PeerClient, ranked_sources},
     },
-    provider::{AskedAt, DataVersion, Progress, Provider, UpdateContext, UpdateError, UpdateReason},
+    provider::{AskedAt, DataVersion, Progress, Provider, Scope, Unstored, UpdateContext, UpdateError, UpdateReason},
     runtime::{
         batched_exports::BatchedExport, counts::Source, denials::check_denied, nested::Enclosing,
-        running_updates::stall_timeout,
+        pending_fetches::last_forget, running_updates::stall_timeout,
     },
     util::trace,
 };
@@ -203,8 +203,8 @@ async fn fetch(
                 // A first fetch does not show how often the key changes at its origin.
                 let why = if matches!(did, Did::Copied(..)) { Why::Copied(reason) } else { Why::Fetched(reason) };
                 let published = publish(parts, provider, key, Some(Updated { changed: None }), why).await;
-                if matches!(did, Did::AskedOrigin(_)) {
-                    complete_later(parts, &**provider, key).await;
+                if matches!(did, Did::AskedOrigin(_)) && is_partial(&**provider, key).await {
+                    parts.updater.note_refresh(key.clone(), Vec::new());
                 }
                 // Another node got the key meanwhile, and may have had it for long.
                 let is_old =
@@ -216,12 +216,17 @@ async fn fetch(
     }
 }
 
-/// Queues the full update of a partial copy.
-async fn complete_later(parts: &Parts, provider: &dyn Provider, key: &Key) {
-    if let Some(scoped) = provider.scoped(key)
-        && scoped.is_partial(key).await
-    {
-        parts.updater.note_refresh(key.clone(), Vec::new());
+async fn is_partial(provider: &dyn Provider, key: &Key) -> bool {
+    let Some(scoped) = provider.scoped(key) else { return false };
+    scoped.is_partial(key).await
+}
+
+/// Leaves the rest of a partial copy to a pending fetch, which is retried. A failed refresh is not.
+async fn complete_later(parts: &Parts, key: &Key) {
+    let fetches = &parts.routing.pending_fetches;
+    let forget = last_forget(&parts.lookup, &parts.catalog, key).await;
+    if fetches.table().has_room(key) {
+        fetches.add(key, &PendingFetch::new(Unstored::listing(Scope::all()), true, forget)).await;
     }
 }
 
@@ -405,6 +410,9 @@ async fn refresh(parts: &Parts, provider: &Arc<dyn Provider>, task: &Task, from:
         }
         Err(error) => {
             claim_stored_version(parts, key).await;
+            if !is_copy && is_partial(&**provider, key).await {
+                complete_later(parts, key).await;
+            }
             Outcome::Failed(error)
         }
     }

@@ -213,6 +213,41 @@ async fn a_pending_fetch_ends_with_a_forget_a_deny_rule_or_a_deletion() {
 }
 
 #[tokio::test]
+async fn a_pending_fetch_of_an_earlier_listing_does_not_hide_a_deletion() {
+    let lab = Mirrored::start(1, "").await;
+    let node = &lab.cluster.nodes[0];
+    lab.at_origin(&["branch", "other", "main"]).await;
+    assert!(ls_remote(&url(node), 2).await.unwrap().contains("refs/heads/other"));
+    std::fs::remove_dir_all(lab.upstream.bare(REPO)).unwrap();
+    ls_remote(&url(node), 2).await.unwrap();
+    lab.until_mirrored().await;
+    assert!(node.ask(&["keys", "--deleted"]).await.unwrap().contains(REPO));
+}
+
+#[tokio::test]
+async fn the_rest_of_a_first_mirror_is_fetched_after_an_outage() {
+    let lab = Mirrored::start(1, "").await;
+    let node = &lab.cluster.nodes[0];
+    node.ask(&["forget", REPO]).await.unwrap();
+    lab.cluster.until_held(REPO, 0).await;
+    lab.push_files("refs/pull/1/head", 1, 2 << 20).await;
+    lab.upstream.let_through(100_000);
+    let packs = lab.upstream.packs(REPO);
+    clone(node, &[]).await;
+    lab.until_packs(packs + 2).await;
+    lab.until_mirrored().await;
+
+    lab.upstream.set_down(true);
+    lab.upstream.break_off();
+    eventually("doctor has the cause", || async { node.doctor().await.contains("its fetch fails") }).await;
+    lab.upstream.let_through(usize::MAX);
+    lab.upstream.set_down(false);
+    lab.until_mirrored().await;
+    lab.upstream.set_down(true);
+    assert!(ls_remote(&url(node), 0).await.unwrap().contains("refs/pull/1/head"));
+}
+
+#[tokio::test]
 async fn a_node_without_a_provider_gets_a_commit_that_was_just_listed() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"first")]).await;
