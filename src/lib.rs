@@ -139,9 +139,43 @@ pub mod etcd;
 mod fs;
 #[cfg(feature = "gateway")]
 pub mod gateway;
+// The pages link to each other by labels, which they define as file names. In Markdown the first definition of a label
+// wins, so those below make the same links work in rustdoc.
 #[cfg(any(not(doctest), all(feature = "files", feature = "gateway", feature = "sqlite")))]
+/// [caches]: crate::guide::caches
+/// [actors]: crate::guide::actors
+/// [durable actors]: crate::guide::durable_actors
+/// [providers]: crate::guide::providers
+/// [deployment]: crate::guide::deployment
+///
 #[doc = include_str!("../docs/embedding.md")]
-pub mod guide {}
+pub mod guide {
+    /// [embedding]: crate::guide#dependencies
+    ///
+    #[doc = include_str!("../docs/caches.md")]
+    pub mod caches {}
+
+    /// [embedding]: crate::guide#dependencies
+    /// [durable actor]: crate::guide::durable_actors
+    ///
+    #[doc = include_str!("../docs/actors.md")]
+    pub mod actors {}
+
+    /// [embedding]: crate::guide#dependencies
+    /// [survives encoding]: crate::guide::caches#settings-and-limits
+    /// [escaped]: crate::guide::actors#rules-and-limits
+    ///
+    #[doc = include_str!("../docs/durable-actors.md")]
+    pub mod durable_actors {}
+
+    /// [embedding]: crate::guide#dependencies
+    ///
+    #[doc = include_str!("../docs/providers.md")]
+    pub mod providers {}
+
+    #[doc = include_str!("../docs/deployment.md")]
+    pub mod deployment {}
+}
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]
 mod hop;
 pub mod key;

@@ -25,7 +25,7 @@ pub struct EnvError {
 }
 
 impl Node {
-    /// Returns a builder that is configured by the `DATAD_*` variables that the [guide](crate::guide#deployment) lists.
+    /// Returns a builder that is configured by the `DATAD_*` variables that the [guide](crate::guide::deployment) lists.
     /// Without a key, seeds or an address, the node runs alone on loopback, which suits development. Change further
     /// settings with [`NodeBuilder::configure`].
     ///

@@ -34,7 +34,7 @@ use crate::{
 /// ```
 ///
 /// Two keys are the same if they serialize alike, so a key must not contain a `HashMap` or `HashSet`. Encoded, a key may
-/// have 16 KiB and a value 16 MiB. See the [guide](crate::guide#a-cache).
+/// have 16 KiB and a value 16 MiB. See the [guide](crate::guide::caches).
 pub struct Cache<K, V> {
     untyped: UntypedCache,
     types: PhantomData<fn(K) -> V>,

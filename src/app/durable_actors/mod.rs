@@ -1,4 +1,4 @@
-//! Actors whose state is saved in the application's database before each reply. See the [guide](crate::guide#durable-actors).
+//! Actors whose state is saved in the application's database before each reply. See the [guide](crate::guide::durable_actors).
 //!
 //! Calls are routed as those to a [key actor](crate::KeyActor), so there usually is one instance. Correctness does not depend on that,
 //! or on any clock: every reply follows a comparison of the state's version in the [`Store`].
