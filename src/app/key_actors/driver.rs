@@ -248,7 +248,7 @@ impl Driver {
         self.host.discard(&self.key, superseded, SUPERSEDED);
     }
 
-    /// Starts the instance. For a stand-in, it also returns the state with which that counts as unchanged.
+    /// Starts the instance. For a blank instance, it also returns the state with which that counts as unchanged.
     async fn start_with_baseline(&self, grant: &Grant) -> Result<(Started, Option<Bytes>), BoxError> {
         let mut blank =
             grant.predecessor.as_ref().filter(|state| state.is_blank).and_then(|state| state.memory.clone());
