@@ -1,7 +1,15 @@
-//! A cluster cache without a coordinator. Each key is fetched from its origin once and replicated to a configured
-//! number of nodes, and every request is routed to a node that holds it.
+//! Package and git mirrors, distributed caches and actors, on a cluster of nodes that needs no coordinator.
 //!
-//! Start with the [guide]. It covers the typed [`Cache`], [key actors](KeyActor), deployment and tests.
+//! Each process of your application runs one [`Node`]. Start with the [guide].
+//!
+//! | use | what you get | guide |
+//! | --- | --- | --- |
+//! | mirrors, and other [`providers`] | Each key is fetched from its origin once and kept on several nodes. Any node serves it. | [providers](guide::providers) |
+//! | a typed [`Cache`] | One node loads a value for the whole cluster. An invalidation reaches all nodes. | [caches](guide::caches) |
+//! | a [`KeyActor`] | Each key has one instance, which moves with its state during a deployment. | [actors](guide::actors) |
+//! | a [`Durable`] actor | Its state survives crashes, and it has messages and timers. | [durable actors](guide::durable_actors) |
+//!
+//! The durable state of actors lives in your database: PostgreSQL, SQLite or a store of your own.
 //!
 //! # Serving your own data
 //!
