@@ -342,7 +342,7 @@ impl Node {
 
 impl Client {
     /// Joins the cluster as an observer, which has local lookups but never owns a key. Observers subscribe to two
-    /// members instead of gossiping, so a cluster can have thousands. They are not listed as members, but the name must
+    /// members instead of gossiping, so a cluster can have more of them. They are not listed as members, but the name must
     /// be unique among members and observers.
     ///
     /// The observer leaves on [`Client::leave`], or when the last clone of the client is dropped.
