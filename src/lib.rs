@@ -156,32 +156,34 @@ pub mod gateway;
 /// [providers]: crate::guide::providers
 /// [deployment]: crate::guide::deployment
 ///
-#[doc = include_str!("../docs/embedding.md")]
+#[cfg_attr(any(doc, doctest), doc = include_str!("../docs/embedding.md"))]
+// Only rustdoc reads the pages, so that an edit of one does not rebuild the library.
+#[cfg_attr(not(doc), allow(missing_docs))]
 pub mod guide {
     /// [embedding]: crate::guide#dependencies
     ///
-    #[doc = include_str!("../docs/caches.md")]
+    #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/caches.md"))]
     pub mod caches {}
 
     /// [embedding]: crate::guide#dependencies
     /// [durable actor]: crate::guide::durable_actors
     ///
-    #[doc = include_str!("../docs/actors.md")]
+    #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/actors.md"))]
     pub mod actors {}
 
     /// [embedding]: crate::guide#dependencies
     /// [survives encoding]: crate::guide::caches#settings-and-limits
     /// [escaped]: crate::guide::actors#rules-and-limits
     ///
-    #[doc = include_str!("../docs/durable-actors.md")]
+    #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/durable-actors.md"))]
     pub mod durable_actors {}
 
     /// [embedding]: crate::guide#dependencies
     ///
-    #[doc = include_str!("../docs/providers.md")]
+    #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/providers.md"))]
     pub mod providers {}
 
-    #[doc = include_str!("../docs/deployment.md")]
+    #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/deployment.md"))]
     pub mod deployment {}
 }
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]

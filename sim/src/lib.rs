@@ -56,7 +56,8 @@ pub mod custom;
 pub mod data;
 mod env;
 mod explain;
-#[doc = include_str!("../GUIDE.md")]
+#[cfg_attr(any(doc, doctest), doc = include_str!("../GUIDE.md"))]
+#[cfg_attr(not(doc), allow(missing_docs))]
 pub mod guide {}
 #[doc(hidden)]
 pub mod invariants;
