@@ -1,6 +1,9 @@
 //! Actors and caches in separate processes. The test program starts itself as each node.
 
 #[cfg(feature = "postgres")]
+#[path = "../fixtures/released/account_node.rs"]
+mod account_node;
+#[cfg(feature = "postgres")]
 mod bank;
 #[path = "../fixtures/released/cache_node.rs"]
 mod cache_node;
@@ -161,16 +164,16 @@ impl Site {
 
 #[tokio::test]
 async fn a_rolling_restart_under_load_fails_no_call_and_loses_no_count() {
-    let (site, nodes) = Site::three().await;
-    restart_under_load(&site, nodes, false).await;
+    let (site, mut nodes) = Site::three().await;
+    restart_under_load(&site, &mut nodes, false).await;
 }
 
 #[tokio::test]
 #[ignore = "it needs a program that is built with a release: tests/long upgrade"]
 async fn an_upgrade_under_load_fails_no_call_and_loses_no_count() {
-    let (site, nodes) =
+    let (site, mut nodes) =
         Site::three_of(std::env::var_os("DATAD_RELEASE").unwrap().into(), "processes::upgraded_node").await;
-    restart_under_load(&Site { program: std::env::current_exe().unwrap(), ..site }, nodes, true).await;
+    restart_under_load(&Site { program: std::env::current_exe().unwrap(), ..site }, &mut nodes, true).await;
 }
 
 #[tokio::test]
@@ -215,9 +218,9 @@ async fn an_upgrade_of_caches_keeps_their_values_and_invalidations() {
     }
 }
 
-async fn restart_under_load(site: &Site, mut nodes: [Process; 3], waits_for_members: bool) {
-    let mut acknowledged = 0;
-    for node in &mut nodes {
+async fn restart_under_load(site: &Site, nodes: &mut [Process; 3], waits_for_members: bool) {
+    let mut acknowledged: u64 = nodes[0].ask("sum").await.parse().unwrap();
+    for node in &mut *nodes {
         node.ask("load").await;
     }
     for number in 0..3 {
@@ -230,7 +233,7 @@ async fn restart_under_load(site: &Site, mut nodes: [Process; 3], waits_for_memb
             node.ask("sum").await;
         }
     }
-    for node in &mut nodes {
+    for node in &mut *nodes {
         acknowledged += node.ask("finish").await.parse::<u64>().unwrap();
     }
     assert_eq!(nodes[0].ask("sum").await, acknowledged.to_string());

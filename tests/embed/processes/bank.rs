@@ -11,7 +11,7 @@ use std::{
 use datad_gossip::{ClusterKey, DurableError, Node, durable_actors::PostgresStore, testing::store_suite};
 use rustix::process::Signal;
 
-use super::Site;
+use super::{Site, account_node, restart_under_load};
 use crate::{
     common::eventually,
     counter::patient,
@@ -47,6 +47,14 @@ async fn node() {
         });
     }
     report_members(&node).await;
+}
+
+#[test]
+#[ignore = "the upgrade test runs it as a child process"]
+fn upgraded_node() {
+    if std::env::var_os("TEST_FOLDER").is_some() {
+        account_node::main();
+    }
 }
 
 /// Answers the commands of the parent process.
@@ -110,4 +118,23 @@ async fn no_acknowledged_deposit_is_lost_by_a_kill_a_pause_or_a_crash_of_the_dat
     }
     assert!(stored.is_superset(&deposits(folder, "acknowledged")));
     assert!(stored.is_disjoint(&deposits(folder, "refused")));
+}
+
+#[tokio::test]
+#[ignore = "it needs a program that is built with a release: tests/long upgrade"]
+async fn an_upgrade_of_durable_actors_and_its_rollback_fail_no_call_and_lose_no_deposit() {
+    let server = Postgres::start();
+    let release = PathBuf::from(std::env::var_os("DATAD_RELEASE").unwrap());
+    let site = Site {
+        secret: ClusterKey::generate(),
+        folder: tempfile::tempdir().unwrap(),
+        program: release.clone(),
+        test: "processes::bank::upgraded_node",
+    };
+    fs::write(site.folder.path().join("url"), server.url()).unwrap();
+    let (mut site, mut nodes) = site.with_three().await;
+    for program in [std::env::current_exe().unwrap(), release] {
+        site.program = program;
+        restart_under_load(&site, &mut nodes, true).await;
+    }
 }
