@@ -13,11 +13,11 @@ from .workflow import Workflow
 WORKFLOWS = ["uv", "npm-ci", "skopeo", "hf-file", "cargo", "go", "mvn", "micromamba", "apt", "curl"]
 # What each guide assumes, and what keeps its clients away from this machine's settings and from other servers.
 PRELUDES = {
-    "python": "export PIP_CONFIG_FILE=/dev/null UV_PYTHON_DOWNLOADS=never UV_NO_SYSTEM_CONFIG=1 POETRY_KEYRING_ENABLED=false",
-    "javascript": ". $SCRIPTS/npm.sh; export CI=1 npm_config_cafile=$CA YARN_CACHE_FOLDER=$PWD/yarn",
-    "containers": ". $SCRIPTS/oci.sh; start_containerd; export CONTAINERD_ADDRESS=$PWD/socket XDG_RUNTIME_DIR=$PWD",
-    "models": "export HF_HUB_DISABLE_TELEMETRY=1 HF_HUB_DISABLE_UPDATE_CHECK=1",
-    "other-clients": """
+    "docs/python.md": "export PIP_CONFIG_FILE=/dev/null UV_PYTHON_DOWNLOADS=never UV_NO_SYSTEM_CONFIG=1 POETRY_KEYRING_ENABLED=false",
+    "docs/javascript.md": ". $SCRIPTS/npm.sh; export CI=1 npm_config_cafile=$CA YARN_CACHE_FOLDER=$PWD/yarn",
+    "docs/containers.md": ". $SCRIPTS/oci.sh; start_containerd; export CONTAINERD_ADDRESS=$PWD/socket XDG_RUNTIME_DIR=$PWD",
+    "docs/models.md": "export HF_HUB_DISABLE_TELEMETRY=1 HF_HUB_DISABLE_UPDATE_CHECK=1",
+    "docs/other-clients.md": """
         . $SCRIPTS/maven.sh; write_pom; export MAVEN_OPTS="$(java_options) -Duser.home=$PWD"
         . $SCRIPTS/apt.sh; confine_apt; cp ../origin-apt/root/key.gpg etc/apt/keyrings/origin.gpg
         export PATH=$(dirname $CARGO):$PATH GOSUMDB=off GOFLAGS=-modcacherw
@@ -33,9 +33,10 @@ def guides(lab: Lab, report: Report) -> None:
         workflow.change_origin("publish 1.0.0")
         env |= workflow.env
     cluster = Cluster(lab, [workflow.origin for workflow in workflows])
-    for name, prelude in PRELUDES.items():
+    for page, prelude in PRELUDES.items():
+        name = Path(page).stem
         home = Path(tempfile.mkdtemp(prefix=name, dir=lab.folder))
-        script = "".join(re.findall(r"```sh\n(.*?)```", (REPOSITORY / f"docs/{name}.md").read_text(), re.DOTALL))
+        script = "".join(re.findall(r"```sh\n(.*?)```", (REPOSITORY / page).read_text(), re.DOTALL))
         script = script.replace("cache.example:8400", cluster.nodes[0].address).replace("cache.example", "127.0.0.1")
         (home / "guide.sh").write_text(f". $SCRIPTS/common.sh\n{prelude}\n" + script.replace("/etc/", f"{home}/etc/"))
         with report.row("guide", name):

@@ -1,6 +1,6 @@
 # The binaries and clients that the parts of tests/long use. Each function returns quickly if its work is done.
 
-last_release=c548f5a9
+last_release=b75b71cf
 
 # Sets `program` to what we ship.
 build_program() {
@@ -20,6 +20,12 @@ build_artifacts() {
   build_program
   rm -rf target/artifacts
   ops/release "$artifacts" "$program"
+}
+
+install_deny() {
+  local tools=$PWD/target/deny
+  [ -x "$tools/bin/cargo-deny" ] || micromamba create --quiet --yes --prefix "$tools" --channel conda-forge cargo-deny
+  PATH=$PATH:$tools/bin
 }
 
 install_kubernetes() {
@@ -45,7 +51,7 @@ build_fast_simulator() {
 build_planted_simulator() {
   local stamp=target/datad-sim-planted.source
   local source
-  source=$(identify_files .cargo Cargo.lock Cargo.toml sim src)
+  source=$(list_files .cargo Cargo.lock Cargo.toml build.rs sim src ':!*.md' | identify_files)
   grep -qsx "$source" "$stamp" && return
   sim/bugs/run build
   echo "$source" >"$stamp"
@@ -55,7 +61,7 @@ wire_crates() { # wire_crates COMMIT
   git show "$1:Cargo.lock" | grep -A1 -xE 'name = "(bincode|chitchat|hashring|quinn|quinn-proto|ractor)"'
 }
 
-# Sets `earlier` to the program of a release. `$earlier-actors` and `$earlier-caches` embed its library.
+# Sets `earlier` to the program of a release. `$earlier-actors`, `$earlier-caches` and `$earlier-accounts` embed its library.
 build_release() { # build_release COMMIT
   earlier=$PWD/target/datad-gossip-$1
   [ ! -x "$earlier" ] || return 0
@@ -66,15 +72,17 @@ build_release() { # build_release COMMIT
   git archive "$1" | tar -x --touch -C target/earlier
   # Today's manifests share all dependencies with the tests. Another version keeps the rest apart.
   version=$(sed -nE 's/^version = "([0-9]+\.[0-9]+)\..*/\1.997/p' target/earlier/Cargo.toml)
-  git archive HEAD benches examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
+  git archive HEAD benches build.rs examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
   rm -rf target/earlier/.cargo
   sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
   # An example enables the same features of dependencies as the tests do.
   local examples=target/earlier/examples
-  printf '//! Empty.\nfn main() {}\n' | tee "$examples/counter_node.rs" >"$examples/cache_node.rs"
+  printf '//! Empty.\nfn main() {}\n' | tee "$examples"/{counter,cache}_node.rs >"$examples/account_node.rs"
   ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$examples"
   ! git merge-base --is-ancestor 9e206ce9 "$1" || cp tests/fixtures/released/cache_node.rs "$examples"
-  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example={counter,cache}_node --target-dir ../)
+  ! git merge-base --is-ancestor b75b71cf "$1" || cp tests/fixtures/released/account_node.rs "$examples"
+  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example={counter,cache,account}_node --target-dir ../)
+  cp target/debug/examples/account_node "$earlier-accounts"
   cp target/debug/examples/counter_node "$earlier-actors"
   cp target/debug/examples/cache_node "$earlier-caches"
   mv target/debug/datad-gossip "$earlier"
@@ -99,7 +107,7 @@ install_clients() {
     python3 -m venv "$tools"
     "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pygit2 pypiserver poetry wheel
     npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun isomorphic-git
-    micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cargo-deny cosign go-nocgo gradle jujutsu pixi
+    micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cosign go-nocgo gradle jujutsu pixi
     touch "$tools/complete"
   }
   PATH=$tools/bin:$tools/node_modules/.bin:$PATH:$tools/conda/bin

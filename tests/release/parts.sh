@@ -42,28 +42,29 @@ program() {
   build_program
 }
 
-# The tests, their clients and the last release. The latter replaces the programs in target/debug for a moment, so no test may
-# run beside this.
+# The last release and the tests. The former replaces the programs in target/debug for a moment, so no test may run beside this.
 binaries() {
-  build_tests
-  install_clients
   build_release "$last_release"
-  # This puts the programs back.
   build_tests
 }
 
-# Licences and advisories; lints of the benchmarks; docs; each feature alone; and the oldest toolchain that we promise.
-builds() {
-  install_clients
+# The licences and sources of all dependencies, and RustSec's advisories about them.
+advisories() {
+  install_deny
   cargo deny --all-features --log-level error check bans licenses sources
-  # The list of advisories comes from the network, which not every machine has.
-  { [ -z "${LONG_OFFLINE:-}" ] && cargo deny fetch db; } || echo "skipped: the list of advisories cannot be updated"
-  if compgen -G "${CARGO_HOME:-$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then
-    cargo deny --all-features check --disable-fetch advisories
-  else
-    echo "skipped: advisories, because there is no list"
+  if [ -n "${LONG_ADVISORIES:-}" ]; then
+    export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.$LONG_ADVISORIES.insteadOf GIT_CONFIG_VALUE_0=https://github.com/RustSec/advisory-db
   fi
+  [ -n "${LONG_OFFLINE:-}" ] || cargo deny fetch db
+  cargo deny --all-features check --disable-fetch advisories
+  # A copy may be old.
+  for list in "${CARGO_HOME:-$HOME/.cargo}"/advisory-dbs/*/; do
+    [ -z "${LONG_ADVISORIES:-}${LONG_OFFLINE:-}" ] || git -C "$list" log -1 --format='skipped: advisories after %cs'
+  done
+}
 
+# Lints of the benchmarks; docs; each feature alone; and the oldest toolchain that we promise.
+builds() {
   # In the folder of the tests, these would hold cargo's lock against other parts.
   export CARGO_TARGET_DIR=$PWD/target/check
   # tests/run lints the tests and examples.
@@ -124,9 +125,10 @@ upgrade_from() { # upgrade_from COMMIT
   DATAD_RELEASE=$earlier ignored_tests 'test(upgrade::an_upgrade_node_by_node)'
 }
 
-# A rolling upgrade from the last release.
+# A rolling upgrade from the last release; with durable actors, also the way back.
 upgrade() {
   upgrade_from "$last_release"
+  DATAD_RELEASE=$earlier-accounts ignored_tests 'test(an_upgrade_of_durable_actors)'
 }
 
 # Rolling upgrades from 0.4.0 and 0.3.0; from 0.2.0 and from a1892a8, and back.
@@ -139,11 +141,11 @@ old-upgrades() {
   done
 }
 
-# `cargo install` from the packaged crates and from a git URL, and the README's first steps with both. They are built as others
-# build them: without the flag that only the simulator needs.
+# `cargo install` from the packaged crates with all features and from a git URL, and the README's first steps with both. They are
+# built as others build them: without the flag that only the simulator needs.
 installs() {
   # The result is recorded for the working tree, but both are made from the last commit.
-  if git status --porcelain -- Cargo.lock Cargo.toml sim/Cargo.toml sim/src src | grep .; then
+  if git status --porcelain -- Cargo.lock Cargo.toml README.md build.rs sim/Cargo.toml sim/src src | grep .; then
     echo "commit these changes first: only the last commit can be installed" >&2
     return 1
   fi
@@ -151,7 +153,10 @@ installs() {
   export CARGO_TARGET_DIR=$PWD/target/install CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=1
   # As in .cargo/config.toml, which does not apply outside the checkout.
   export EXTRA_CFLAGS=-g0 MALLOC_CONF=thp:always
-  tests/release/install crate --debug
+  need protoc protobuf-compiler
+  [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
+  install_missing
+  tests/release/install crate --debug --all-features
   tests/release/install git --debug
 }
 
@@ -259,10 +264,13 @@ gateway() {
   rm -r "$folder"
 }
 
-# The process tests with `--auth tokens` and a rule that lets anyone read.
+# The process tests of each kind of route and of the ways between nodes, with `--auth tokens` and a rule that lets anyone read.
 rights() {
-  # These set up rules of their own, or run the node as a user who cannot read these files.
-  own_setup='^(https|rights)::|rights_cover_all_routes|authorizes_a_client|the_service_user_reads_secrets'
+  git='git|git_mirrors::(answer_first|browse::routes|relay)|origins::(lfs|push)'
+  files='files|blocks::(downloads|prefetch)|packages::(commands|denials|images|models|protocols)|redirects|origins::tiers'
+  others='doctor|events|exec|intents|monitoring|page'
+  # These set up rules of their own.
+  own_setup='rights_cover_all_routes|authorizes_a_client'
   # With tokens, a node rejects foreign credentials, never redirects them, and confines symlinks to their folder.
   differs='only_what_is_part_of_the_key|one_instead_of_rule|a_write_is_not_redirected|a_link_gives_no_access|the_access_log_names'
   build_tests
@@ -270,7 +278,7 @@ rights() {
   echo 'anyone read,monitor *' >"$folder/rules"
   install -m 600 /dev/null "$folder/tokens"
   DATAD_AUTH=tokens DATAD_RULES="$folder/rules" DATAD_TOKENS="$folder/tokens" \
-    run_tests default -E "binary(process) - test(/^etcd::/) - test(/$own_setup|$differs/)"
+    run_tests default -E "binary(process) & test(/^($git|$files|$others)::/) - test(/$own_setup|$differs/)"
   rm -r "$folder"
 }
 
