@@ -1,11 +1,17 @@
 # Required: where you pushed the image from ops/release, such as registry.example/datad-gossip:VERSION.
 image: ""
-# Names of Secrets for that registry.
+# Always, IfNotPresent or Never. Default: Kubernetes chooses by the tag.
+imagePullPolicy: ""
+# Secrets for that registry, each as NAME or as { name: NAME }.
 imagePullSecrets: []
 
-# The Secret with cluster.key and admin.token. Default: the name of the release.
+# The name of the objects, for a subchart whose parent uses that of the release. Changing it creates a new, empty cluster.
+fullnameOverride: ""
+
+# The Secret with cluster.key and admin.token. Default: fullnameOverride, or else the name of the release.
 secret: ""
-# Nodes with different cluster names never join each other, so do not change it later. Default: RELEASE.NAMESPACE.
+# Nodes with different cluster names never join each other, so do not change it later. Default: NAME.NAMESPACE, with the
+# name of the objects.
 cluster: ""
 
 # Required: git, mirrors or both.
@@ -29,6 +35,35 @@ storage:
   size: 100Gi
   # Default: the default storage class.
   className: ""
+  # Of the volume claims.
+  labels: {}
+  annotations: {}
+
+# The Service for clients. Its port also serves the admin API.
+service:
+  # ClusterIP, NodePort or LoadBalancer. Before you use the last two, set tokens.secret and tls.secret; see docs/kubernetes.md.
+  type: ClusterIP
+  port: 8400
+  labels: {}
+  annotations: {}
+  # With NodePort or LoadBalancer. Default: Kubernetes picks one.
+  nodePort: null
+  # With NodePort or LoadBalancer: Cluster or Local. Local keeps the addresses of clients, for limits and logs.
+  externalTrafficPolicy: ""
+  # With LoadBalancer: the networks that may connect, such as 10.0.0.0/8. Default: all.
+  loadBalancerSourceRanges: []
+  loadBalancerClass: ""
+  loadBalancerIP: ""
+
+serviceAccount:
+  create: false
+  # The account to create, or an existing one. Default: the name of the objects with `create`, otherwise `default`.
+  name: ""
+  # Of the account that the chart creates.
+  labels: {}
+  annotations: {}
+  # Mounts the account's API token. The program does not need it.
+  automount: false
 
 tokens:
   # A Secret with the files `rules` and `tokens`; see docs/security.md. Without it, anyone who can connect can read all data.
@@ -39,7 +74,7 @@ tls:
   secret: ""
 
 monitoring:
-  # Creates a PodMonitor for the Prometheus Operator. With TLS, the certificate must be valid for RELEASE.NAMESPACE.svc.
+  # Creates a PodMonitor for the Prometheus Operator. With TLS, the certificate must be valid for NAME.NAMESPACE.svc.
   enabled: false
   # The labels by which your Prometheus selects PodMonitors.
   labels: {}
@@ -57,3 +92,29 @@ resources:
 extraArgs: []
 # Environment variables, written as in a pod.
 extraEnv: []
+# ConfigMaps and Secrets with variables, written as `envFrom` in a pod.
+extraEnvFrom: []
+# Written as in a pod. `volumes` and `volumeMounts`, the names in `helm create`, work too.
+extraVolumes: []
+extraVolumeMounts: []
+
+# For all objects and pods, but not volume claims. No value replaces app.kubernetes.io/name or app.kubernetes.io/instance.
+commonLabels: {}
+# For all objects, but not pods and volume claims.
+commonAnnotations: {}
+podLabels: {}
+podAnnotations: {}
+
+# Scheduling, written as in a pod.
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+# Replaces the default, which prefers to spread over zones and machines. An entry without labelSelector selects these pods.
+topologySpreadConstraints: []
+
+# These are merged over the defaults, and null removes a default.
+# Defaults: runAsNonRoot; 8400 as runAsUser, runAsGroup and fsGroup; fsGroupChangePolicy OnRootMismatch; seccomp RuntimeDefault.
+podSecurityContext: {}
+# Defaults: no privilege escalation, a read-only root file system, and no capabilities.
+securityContext: {}

@@ -1,10 +1,107 @@
+{{/*
+`helm upgrade --reuse-values` ignores the defaults in a new values.yaml. So templates must work when a value such as
+`service` is absent, and keep its defaults themselves.
+*/}}
+
+{{- define "datad.name" }}
+  {{- .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{/* Selectors and volume claims use these labels, so they must not change between versions. */}}
-{{- define "datad.labels" -}}
-{ app.kubernetes.io/name: datad-gossip, app.kubernetes.io/instance: {{ quote .Release.Name }} }
+{{- define "datad.selector" -}}
+{ app.kubernetes.io/name: datad-gossip, app.kubernetes.io/instance: {{ include "datad.name" . | quote }} }
+{{- end }}
+
+{{/* Prints a string, number or boolean as text. `toString` would turn 10000000 into 1e+07. */}}
+{{- define "datad.text" }}
+  {{- kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
+{{/* Merges a list of maps into one JSON map of strings. Later maps win, and null removes an entry. */}}
+{{- define "datad.textMap" }}
+  {{- $merged := dict }}
+  {{- range . }}
+    {{- range $key, $value := . }}
+      {{- if kindIs "invalid" $value }}
+        {{- $_ := unset $merged $key }}
+      {{- else }}
+        {{- $_ := set $merged $key (include "datad.text" $value) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- toJson $merged }}
+{{- end }}
+
+{{/* Prints a variable or a toleration as JSON, with its `value` as a string. */}}
+{{- define "datad.withTextValue" }}
+  {{- $entry := deepCopy . }}
+  {{- if not (kindIs "invalid" .value) }}
+    {{- $_ := set $entry "value" (include "datad.text" .value) }}
+  {{- end }}
+  {{- toJson $entry }}
+{{- end }}
+
+{{/* Prints the labels of an object. Takes (list $ OWN_LABELS). The selector's labels come last, so that none is replaced. */}}
+{{- define "datad.labels" }}
+  {{- $root := first . }}
+  {{- $selector := include "datad.selector" $root | fromYaml }}
+  {{- include "datad.textMap" (list $root.Values.commonLabels (last .) $selector) }}
+{{- end }}
+
+{{/* Prints the labels and annotations of an object. Takes (list $ VALUES), where VALUES may have `labels` and `annotations`. */}}
+{{- define "datad.metadata" }}
+  {{- $root := first . }}
+  {{- $own := last . -}}
+labels: {{ include "datad.labels" (list $root $own.labels) }}
+  {{- with include "datad.textMap" (list $root.Values.commonAnnotations $own.annotations) | fromJson }}
+annotations: {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* Merges maps recursively into JSON. Takes (list DEFAULTS OVERRIDES). Unlike with `mergeOverwrite`, null removes a default. */}}
+{{- define "datad.override" }}
+  {{- $merged := deepCopy (first .) }}
+  {{- range $key, $value := last . }}
+    {{- $default := get $merged $key }}
+    {{- if kindIs "invalid" $value }}
+      {{- $_ := unset $merged $key }}
+    {{- else if and (kindIs "map" $value) (kindIs "map" $default) }}
+      {{- $_ := set $merged $key (include "datad.override" (list $default $value) | fromJson) }}
+    {{- else }}
+      {{- $_ := set $merged $key $value }}
+    {{- end }}
+  {{- end }}
+  {{- toJson $merged }}
+{{- end }}
+
+{{- define "datad.podSecurityDefaults" -}}
+runAsNonRoot: true
+runAsUser: 8400
+runAsGroup: 8400
+fsGroup: 8400
+# Otherwise every mount changes the mode of every cached file.
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{- define "datad.containerSecurityDefaults" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* Prints nothing if the pods use the namespace's default account. */}}
+{{- define "datad.serviceAccountName" }}
+  {{- $account := .Values.serviceAccount | default dict }}
+  {{- if $account.name }}
+    {{- $account.name }}
+  {{- else if $account.create }}
+    {{- include "datad.name" . }}
+  {{- end }}
 {{- end }}
 
 {{- define "datad.cluster" }}
-  {{- .Values.cluster | default (printf "%s.%s" .Release.Name .Release.Namespace) }}
+  {{- .Values.cluster | default (printf "%s.%s" (include "datad.name" .) .Release.Namespace) }}
 {{- end }}
 
 {{/* Rejects values that would give a broken cluster or an open proxy. */}}
@@ -28,5 +125,13 @@
   {{- end }}
   {{- if and .Values.monitoring.enabled .Values.tokens.secret (not .Values.monitoring.tokenSecret) }}
     {{- fail "with tokens, Prometheus needs one too; set monitoring.tokenSecret" }}
+  {{- end }}
+  {{- $account := .Values.serviceAccount | default dict }}
+  {{- if and $account.annotations (not (include "datad.serviceAccountName" .)) }}
+    {{- fail "serviceAccount.annotations has no account to annotate; set serviceAccount.create to true" }}
+  {{- end }}
+  {{- $service := .Values.service | default dict }}
+  {{- if and $service.loadBalancerSourceRanges (eq ($service.type | default "") "NodePort") }}
+    {{- fail "service.loadBalancerSourceRanges does not restrict a NodePort; remove it, or set service.type to LoadBalancer" }}
   {{- end }}
 {{- end }}

@@ -2,9 +2,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ include "datad.labels" . }}
+  name: {{ include "datad.name" . | quote }}
+  {{- include "datad.metadata" (list . dict) | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{ include "datad.labels" . }}
+    matchLabels: {{ include "datad.selector" . }}

@@ -1,19 +1,23 @@
 {{- if .Values.monitoring.enabled }}
+{{- $name := include "datad.name" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ toJson .Values.monitoring.labels }}
+  name: {{ quote $name }}
+  labels: {{ include "datad.textMap" (list .Values.commonLabels .Values.monitoring.labels) }}
+  {{- with .Values.commonAnnotations }}
+  annotations: {{ include "datad.textMap" (list .) }}
+  {{- end }}
 spec:
   selector:
-    matchLabels: {{ include "datad.labels" . }}
+    matchLabels: {{ include "datad.selector" . }}
   podMetricsEndpoints:
     - port: http
       path: /-/metrics
       # ops/alerts.yml expects one job per cluster, with a name that begins with "datad".
       relabelings:
         - targetLabel: job
-          replacement: datad/{{ .Release.Namespace }}/{{ .Release.Name }}
+          replacement: datad/{{ .Release.Namespace }}/{{ $name }}
       {{- with .Values.monitoring.tokenSecret }}
       authorization:
         credentials: { name: {{ quote . }}, key: token }
@@ -21,7 +25,7 @@ spec:
       {{- if .Values.tls.secret }}
       scheme: https
       tlsConfig:
-        serverName: {{ .Release.Name }}.{{ .Release.Namespace }}.svc
+        serverName: {{ $name }}.{{ .Release.Namespace }}.svc
         {{- with .Values.monitoring.caSecret }}
         ca:
           secret: { name: {{ quote . }}, key: ca.crt }

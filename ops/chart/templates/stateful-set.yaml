@@ -1,28 +1,39 @@
 {{- include "datad.validate" . }}
-{{- $name := .Release.Name }}
+{{- $name := include "datad.name" . }}
 {{- $host := printf "%s.%s" $name .Release.Namespace }}
 {{- $scheme := empty .Values.tls.secret | ternary "HTTP" "HTTPS" }}
 {{- $secrets := dict "cluster" (.Values.secret | default $name) }}
 {{- $_ := set $secrets "origins" .Values.sources.credentialsSecret }}
 {{- $_ := set $secrets "tokens" .Values.tokens.secret }}
 {{- $_ := set $secrets "tls" .Values.tls.secret }}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- $podSecurity := include "datad.podSecurityDefaults" . | fromYaml }}
+{{- $containerSecurity := include "datad.containerSecurityDefaults" . | fromYaml }}
+{{- $extraVolumes := concat (.Values.extraVolumes | default list) (.Values.volumes | default list) }}
+{{- $extraMounts := concat (.Values.extraVolumeMounts | default list) (.Values.volumeMounts | default list) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
-  labels: {{ include "datad.labels" . }}
+  name: {{ quote $name }}
+  {{- include "datad.metadata" (list . dict) | nindent 2 }}
 spec:
   replicas: {{ .Values.replicas.pods }}
   serviceName: {{ $name }}-nodes
   # Nodes wait for each other before they are ready.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{ include "datad.labels" . }}
+    matchLabels: {{ include "datad.selector" . }}
   template:
     metadata:
-      labels: {{ include "datad.labels" . }}
+      labels: {{ include "datad.labels" (list . .Values.podLabels) }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ include "datad.textMap" (list .) }}
+      {{- end }}
     spec:
-      automountServiceAccountToken: false
+      {{- with include "datad.serviceAccountName" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      automountServiceAccountToken: {{ $account.automount | default false }}
       # The variables for a Service named datad would look like settings.
       enableServiceLinks: false
       # Must cover preStop, --drain-timeout and twice --shutdown-timeout.
@@ -30,28 +41,52 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
         {{- range . }}
+        {{- if kindIs "string" . }}
         - name: {{ quote . }}
+        {{- else }}
+        - name: {{ quote .name }}
+        {{- end }}
+        {{- end }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{ include "datad.textMap" (list .) }}
+      {{- end }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations:
+        {{- range . }}
+        - {{ include "datad.withTextValue" . }}
         {{- end }}
       {{- end }}
       topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        {{- $constraint := deepCopy . }}
+        {{- /* A constraint without a selector counts no pods, and so spreads nothing. */}}
+        {{- if not (hasKey . "labelSelector") }}
+        {{- $_ := set $constraint "labelSelector" (dict "matchLabels" (include "datad.selector" $ | fromYaml)) }}
+        {{- end }}
+        - {{ toJson $constraint }}
+        {{- else }}
         {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - topologyKey: {{ . }}
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{ include "datad.labels" $ }}
+            matchLabels: {{ include "datad.selector" $ }}
         {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 8400
-        runAsGroup: 8400
-        fsGroup: 8400
-        # Otherwise every mount changes the mode of every cached file.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+        {{- end }}
+      securityContext: {{ include "datad.override" (list $podSecurity .Values.podSecurityContext) }}
       containers:
         - name: node
           image: {{ quote .Values.image }}
+          {{- with .Values.imagePullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
           args:
             - serve
             - --name=$(NAME)
@@ -103,8 +138,11 @@ spec:
             - name: DATAD_AT
               value: unix:/data/admin.sock
             {{- range .Values.extraEnv }}
-            - {{ toJson . }}
+            - {{ include "datad.withTextValue" . }}
             {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
           ports:
             # UDP 8400 works without an entry; a patch would merge two entries with the same number.
@@ -121,10 +159,7 @@ spec:
             initialDelaySeconds: 30
             timeoutSeconds: 10
             failureThreshold: 6
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          securityContext: {{ include "datad.override" (list $containerSecurity .Values.securityContext) }}
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
@@ -132,6 +167,9 @@ spec:
             {{- if $secret }}
             - { name: {{ $volume }}, mountPath: /secrets/{{ $volume }}, readOnly: true }
             {{- end }}
+            {{- end }}
+            {{- range $extraMounts }}
+            - {{ toJson . }}
             {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
@@ -141,9 +179,22 @@ spec:
           secret: { secretName: {{ quote $secret }}, defaultMode: 0440 }
         {{- end }}
         {{- end }}
+        {{- range $extraVolumes }}
+        {{- if or (has .name (list "data" "tmp")) (get $secrets .name) }}
+        {{- fail (printf "the chart already has a volume named %q; give the extra volume another name" .name) }}
+        {{- end }}
+        - {{ toJson . }}
+        {{- end }}
+  # Kubernetes rejects changes here, so commonLabels and commonAnnotations do not apply.
   volumeClaimTemplates:
     - metadata:
         name: data
+        {{- with .Values.storage.labels }}
+        labels: {{ include "datad.textMap" (list .) }}
+        {{- end }}
+        {{- with .Values.storage.annotations }}
+        annotations: {{ include "datad.textMap" (list .) }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
