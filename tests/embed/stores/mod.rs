@@ -4,6 +4,7 @@
 
 mod batches;
 mod connections;
+mod released;
 pub(crate) mod servers;
 mod setup;
 mod sqlite;
