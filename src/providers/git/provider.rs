@@ -205,7 +205,7 @@ impl Provider for Git {
     }
 
     async fn remove(&self, key: &Key) -> Result<(), ProviderError> {
-        let _replacing = self.mirrors.activities.replace(key).await;
+        let _replacing = self.mirrors.begin_replacement(key).await;
 
         let removed = self.mirrors.store.remove(key).await;
         self.mirrors.invalidate(key);

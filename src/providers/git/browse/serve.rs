@@ -76,13 +76,15 @@ impl Browser {
         request: Parts,
     ) -> Result<Response<Body>, ServeError> {
         let is_immutable = route.is_immutable();
+        let key_dir = mirrors.store.key_dir(key);
+        let reading = mirrors.readers.enter(&key_dir);
         // Read before the references: they may change in between, but not become older.
         let version = match mirrors.store.settled_version(key).await {
             None if !mirrors.store.holds(key, KEY_FILE).await? => return Err(ServeError::NotHeld),
             None if !is_immutable => mirrors.unsettled_version(key).await,
             version => version,
         };
-        let repo = Repo::new(mirrors, self.runner.clone(), key.clone(), mirrors.store.key_dir(key), request);
+        let repo = Repo::new(mirrors, self.runner.clone(), key.clone(), key_dir, request);
         let headers = HeaderMap::from_iter(version.map(|version| (VERSION, AtLeast::Version(version).to_value())));
         let result = async {
             let references = if is_immutable {
@@ -93,6 +95,7 @@ impl Browser {
             serve_from(repo, references, route, headers).await
         };
         match result.await {
+            _ if reading.is_disturbed() => Err(ServeError::NotHeld),
             Err(_) if !mirrors.store.holds(key, KEY_FILE).await? => Err(ServeError::NotHeld),
             result => result,
         }

@@ -66,7 +66,7 @@ impl Activities {
     }
 
     /// Aborts all updates of `key`, and blocks new ones until the result is dropped.
-    pub(crate) async fn replace(&self, key: &Key) -> impl Send + use<> {
+    pub(super) async fn replace(&self, key: &Key) -> impl Send + use<> {
         let activity = self.of(key);
         let guard = activity.references.clone().write_owned().await;
         std::mem::take(&mut *lock(&activity.replaced)).cancel();

@@ -47,7 +47,7 @@ impl Mirrors {
             self.origin.confirm_repository(remote).await?;
         }
         let version = context.version(references.digest());
-        let replacing = self.activities.replace(key).await;
+        let replacing = self.begin_replacement(key).await;
 
         let store = Arc::clone(&self.store);
         let published = key.clone();

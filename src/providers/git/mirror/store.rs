@@ -58,6 +58,12 @@ impl Mirrors {
         self.fetch_by_id.load(Ordering::Relaxed)
     }
 
+    /// Prepares to remove or replace a mirror. Until the result is dropped, its updates wait and its readers are disturbed.
+    pub(crate) async fn begin_replacement(&self, key: &Key) -> impl Send + use<> {
+        let updates = self.activities.replace(key).await;
+        (self.readers.replace(&self.store.key_dir(key)), updates)
+    }
+
     /// Drops everything that is cached about a mirror, after it was removed or replaced, or has lost objects.
     pub(crate) fn invalidate(&self, key: &Key) {
         self.pack_cache.forget(&self.store.key_dir(key));

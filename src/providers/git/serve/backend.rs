@@ -83,7 +83,7 @@ impl Backend {
     /// `/info/refs`.
     ///
     /// # Errors
-    /// git cannot be run, or cannot read the mirror.
+    /// git cannot be run, or cannot read the mirror. [`ServeError::NotHeld`] if the mirror is removed or replaced under it.
     pub(crate) async fn exchange(
         &self,
         key_dir: &Path,
@@ -108,29 +108,15 @@ impl Backend {
             buffer: BytesMut::new(),
             request: AbortOnDropHandle::new(tokio::spawn(pump(request_body, stdin))),
             stderr: Some(AbortOnDropHandle::new(tokio::spawn(tail(stderr)))),
-            refused: false,
+            start: ResponseStart::Data,
             _permit: permit,
-            _reading: reading,
+            reading,
         };
-        let mut parts = reply.head().await?;
-        if parts.status.is_server_error() || parts.status == http::StatusCode::NOT_FOUND {
-            let stderr = reply.stderr().await;
-            return Err(failed(&stderr, format!("git responded with {}: {stderr}", parts.status)));
+        let parts = reply.begin(&head.method).await;
+        if reply.reading.is_disturbed() {
+            return Err(ServeError::NotHeld);
         }
-        let first = if head.method == Method::POST { reply.response_start().await? } else { ResponseStart::Data };
-        if first == ResponseStart::Fatal {
-            return Err(suspect(&String::from_utf8_lossy(&reply.buffer), "git cannot create a pack".to_owned()));
-        }
-        if first == ResponseStart::Refusal {
-            let stderr = reply.stderr().await;
-            if stderr.contains("error: ") {
-                // The object exists but is unreadable.
-                return Err(suspect(&stderr, stderr.clone()));
-            }
-            // The client most likely wants an object that has not been fetched yet.
-            let wanted = wanted(&reply.buffer).map(|object| object.to_value());
-            parts.headers.insert(SECOND_OPINION, wanted.unwrap_or(HeaderValue::from_static("?1")));
-        }
+        let parts = parts?;
         let reply = if head.method == Method::HEAD { empty() } else { body(StreamBody::new(reply.frames())) };
         Ok(Response::from_parts(parts, reply))
     }
@@ -188,7 +174,9 @@ fn suspect(output: &str, reason: String) -> ServeError {
 enum ResponseStart {
     /// Acknowledgments or progress; the pack may follow.
     Preface,
-    /// Pack data, or another valid response.
+    /// Pack data, or the progress of a pack that takes long.
+    Pack,
+    /// Another valid response.
     Data,
     /// An error packet (gitprotocol-common(5), `error-line`).
     Refusal,
@@ -200,10 +188,10 @@ fn response_start(mut bytes: &[u8]) -> ResponseStart {
     loop {
         match first(bytes) {
             // A data packet need not be complete yet.
-            None if bytes.get(4) == Some(&1) => return ResponseStart::Data,
+            None if bytes.get(4) == Some(&1) => return ResponseStart::Pack,
             None => return ResponseStart::Preface,
             Some((Packet::Data(data), _)) if data.starts_with(b"ERR ") => return ResponseStart::Refusal,
-            Some((Packet::Data([1, ..]), _)) => return ResponseStart::Data,
+            Some((Packet::Data([1, ..]), _)) => return ResponseStart::Pack,
             Some((Packet::Data([3, ..]), _)) => return ResponseStart::Fatal,
             Some((Packet::Flush | Packet::End, _)) => return ResponseStart::Data,
             Some((_, rest)) => bytes = rest,
@@ -254,13 +242,40 @@ struct Reply {
     buffer: BytesMut,
     request: AbortOnDropHandle<Result<(), BoxError>>,
     stderr: Option<AbortOnDropHandle<String>>,
-    /// Whether the response starts with an error packet, in which case a non-zero exit status is expected.
-    refused: bool,
+    start: ResponseStart,
     _permit: Permit,
-    _reading: ReadGuard,
+    reading: ReadGuard,
 }
 
 impl Reply {
+    /// Reads the head, and enough of the body to judge it.
+    async fn begin(&mut self, method: &Method) -> Result<http::response::Parts, ServeError> {
+        let mut parts = self.head().await?;
+        if parts.status.is_server_error() || parts.status == http::StatusCode::NOT_FOUND {
+            let stderr = self.stderr().await;
+            return Err(failed(&stderr, format!("git responded with {}: {stderr}", parts.status)));
+        }
+        if method != Method::POST {
+            while self.buffer.len() < CHUNK_BYTES && self.read().await? > 0 {}
+            return Ok(parts);
+        }
+        self.start = self.response_start().await?;
+        if self.start == ResponseStart::Fatal {
+            return Err(suspect(&String::from_utf8_lossy(&self.buffer), "git cannot create a pack".to_owned()));
+        }
+        if self.start == ResponseStart::Refusal {
+            let stderr = self.stderr().await;
+            if stderr.contains("error: ") {
+                // The object exists but is unreadable.
+                return Err(suspect(&stderr, stderr.clone()));
+            }
+            // The client most likely wants an object that has not been fetched yet.
+            let wanted = wanted(&self.buffer).map(|object| object.to_value());
+            parts.headers.insert(SECOND_OPINION, wanted.unwrap_or(HeaderValue::from_static("?1")));
+        }
+        Ok(parts)
+    }
+
     async fn head(&mut self) -> Result<http::response::Parts, ServeError> {
         loop {
             let wrong = |reason| ServeError::Failed(format!("cannot parse git's response: {reason}").into());
@@ -279,16 +294,21 @@ impl Reply {
 
     /// Waits for pack data or an error, however slow git is. Once a byte is sent, the request can no longer fail over.
     async fn response_start(&mut self) -> Result<ResponseStart, ServeError> {
-        let mut first = response_start(&self.buffer);
-        while first == ResponseStart::Preface && self.buffer.len() < CHUNK_BYTES && !is_long_running(&self.buffer) {
-            self.buffer.reserve(CHUNK_BYTES);
-            if self.stdout.read_buf(&mut self.buffer).await? == 0 {
-                break;
+        loop {
+            let start = response_start(&self.buffer);
+            if start == ResponseStart::Preface && is_long_running(&self.buffer) {
+                return Ok(ResponseStart::Pack);
             }
-            first = response_start(&self.buffer);
+            if start != ResponseStart::Preface || self.buffer.len() >= CHUNK_BYTES || self.read().await? == 0 {
+                return Ok(start);
+            }
         }
-        self.refused = first == ResponseStart::Refusal;
-        Ok(first)
+    }
+
+    /// Appends to the buffer, and returns the number of bytes.
+    async fn read(&mut self) -> io::Result<usize> {
+        self.buffer.reserve(CHUNK_BYTES);
+        self.stdout.read_buf(&mut self.buffer).await
     }
 
     fn frames(self) -> impl Stream<Item = Result<Frame<Bytes>, BoxError>> + Send {
@@ -299,9 +319,12 @@ impl Reply {
 
     async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
         if self.buffer.is_empty() {
-            self.buffer.reserve(CHUNK_BYTES);
-            if self.stdout.read_buf(&mut self.buffer).await? == 0 {
+            if self.read().await? == 0 {
                 return self.end().await.map(|()| None);
+            }
+            // git keeps its packs open, and a client checks the one that it gets.
+            if self.start != ResponseStart::Pack && self.reading.is_disturbed() {
+                return Err("the mirror was removed or replaced during the response".into());
             }
         }
         Ok(Some(self.buffer.split().freeze()))
@@ -313,7 +336,7 @@ impl Reply {
         if self.request.is_finished() {
             (&mut self.request).await.map_err(io::Error::other)??;
         }
-        if status.success() || self.refused && status.code().is_some() {
+        if status.success() || self.start == ResponseStart::Refusal && status.code().is_some() {
             return Ok(());
         }
         Err(format!("git http-backend failed with {status}: {}", self.stderr().await).into())

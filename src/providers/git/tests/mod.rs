@@ -6,6 +6,7 @@ mod mirroring;
 mod packing;
 mod peers;
 mod pruning;
+mod removal;
 mod serving;
 mod trouble;
 mod validation;
