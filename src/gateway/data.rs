@@ -115,7 +115,7 @@ async fn route(
 ) -> Result<Response, Problem> {
     if request.uri().path() == "/"
         && !matches!(state.transport.plan(request.uri()), Err(KeyError::Listing))
-        && let Some(response) = page::redirect(request.method(), request.uri())
+        && let Some(response) = page::redirect(&request)
     {
         return Ok(response);
     }
@@ -127,7 +127,7 @@ async fn route(
     let plan = match state.transport.plan(request.uri()) {
         Ok(plan) => plan,
         Err(KeyError::Listing) => return Ok(no_listing()),
-        Err(error) => return page::redirect(request.method(), request.uri()).ok_or_else(|| no_key(state, error)),
+        Err(error) => return page::redirect(&request).ok_or_else(|| no_key(state, error)),
     };
     let key = &plan.key;
     let acl_key = &plan.acl_key;

@@ -7,7 +7,7 @@ use tokio::{
     process::{Child, ChildStdout, Command},
 };
 
-use super::harness::{DEADLINE, eventually, get, git};
+use super::harness::{Browser, DEADLINE, eventually, get, git};
 
 /// A process of an example.
 struct Process {
@@ -64,6 +64,17 @@ async fn survives(example: &str, arguments: &[&str], path: &str, expected: &str)
 async fn the_web_service_outlives_a_process() {
     survives("service", &["127.0.0.1:0"], "/texts/a/b", "this is the text a/b").await;
     survives("service", &["127.0.0.1:0"], "/words/a/b", "5\n").await;
+}
+
+#[tokio::test]
+async fn the_page_of_a_gateway_below_a_path_stays_there() {
+    let (process, _) = Process::start("service", &["127.0.0.1:0".to_owned()]).await;
+    for (from, to) in [("/texts", "/texts/-/"), ("/texts/-", "/texts/-/"), ("/texts/-/keys/", "/texts/-/keys")] {
+        assert_eq!(get(process.http, from).await.unwrap().header("location"), to, "{from}");
+    }
+    get(process.http, "/texts/a/b").await.unwrap();
+    let mut browser = Browser::open(&format!("http://127.0.0.1:{}/texts/-/#a/b", process.http)).await;
+    browser.until_shown(&["● serving", "● ready", "was fetched from its origin"]).await;
 }
 
 #[tokio::test]

@@ -2,9 +2,12 @@
 
 use std::sync::LazyLock;
 
-use axum::response::{IntoResponse, Response};
+use axum::{
+    extract::NestedPath,
+    response::{IntoResponse, Response},
+};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use http::{HeaderValue, Method, StatusCode, Uri, header};
+use http::{HeaderValue, Method, Request, StatusCode, header};
 use sha2::{Digest, Sha256};
 
 use crate::key::Key;
@@ -44,10 +47,11 @@ pub(crate) async fn status_page() -> Response {
 }
 
 /// Redirects a GET or HEAD of the root to the status page, and of a path with a trailing slash to the path without it.
-pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
-    if !matches!(*method, Method::GET | Method::HEAD) {
+pub(crate) fn redirect<B>(request: &Request<B>) -> Option<Response> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
     }
+    let uri = request.uri();
     let path = uri.path();
     let bare = path.trim_end_matches('/');
     let to = match bare {
@@ -58,6 +62,9 @@ pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
         }
         _ => return None,
     };
+    // An application's router has removed the path below which it serves the gateway.
+    let prefix = request.extensions().get::<NestedPath>().map_or("", |nested| nested.as_str().trim_end_matches('/'));
+    let to = format!("{prefix}{to}");
     let location = HeaderValue::from_str(&to).ok()?;
     let headers = [(header::LOCATION, location), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     Some((StatusCode::TEMPORARY_REDIRECT, headers, format!("see {to}\n")).into_response())
@@ -68,7 +75,7 @@ mod tests {
     use super::*;
 
     fn leads_to(method: Method, uri: &str) -> Option<String> {
-        let response = redirect(&method, &uri.parse().unwrap())?;
+        let response = redirect(&Request::builder().method(method).uri(uri).body(()).unwrap())?;
         assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
         Some(response.headers()[header::LOCATION].to_str().unwrap().to_owned())
     }

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use axum::{
-    Router, middleware,
+    Router,
+    extract::Request,
+    middleware,
     response::IntoResponse,
     routing::{MethodRouter, delete, get, post, put},
 };
-use http::{Method, Uri};
 
 use super::{
     actors, changes, deny, events,
@@ -62,8 +63,8 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .route("/-/readyz", read_only(get(ready::readyz)))
         .route("/-/metrics", read_only(get(queries::metrics)))
         .route("/-/openapi.json", read_only(get(|| async { extract::json_response(openapi::document()) })))
-        .fallback(|method: Method, uri: Uri| async move {
-            page::redirect(&method, &uri).unwrap_or_else(|| Problem::unknown_operation(uri.path()).into_response())
+        .fallback(|request: Request| async move {
+            page::redirect(&request).unwrap_or_else(|| Problem::unknown_operation(request.uri().path()).into_response())
         })
         .layer(middleware::from_fn_with_state(state.admin_limits.clone(), admit))
         .with_state(state)
