@@ -33,7 +33,7 @@ replicas:
 # The volume of each pod. Kubernetes rejects later changes.
 storage:
   size: 100Gi
-  # Default: the default storage class.
+  # Default: the default storage class. "-" selects volumes without a class.
   className: ""
   # Of the volume claims.
   labels: {}
@@ -84,12 +84,15 @@ monitoring:
   caSecret: ""
 
 # The memory limit determines how many git processes run at once, and how much memory each may use.
+# Your values are merged over these, so set the request and the limit together.
 resources:
   requests: { cpu: "1", memory: 4Gi }
   limits: { memory: 4Gi }
 
 # Other settings from docs/settings.md, such as --host-name=cache.example for an ingress.
 extraArgs: []
+# Must cover 10 s, --drain-timeout and twice --shutdown-timeout, for which the chart's default is 2m.
+terminationGracePeriodSeconds: 300
 # Environment variables, written as in a pod.
 extraEnv: []
 # ConfigMaps and Secrets with variables, written as `envFrom` in a pod.

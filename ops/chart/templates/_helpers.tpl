@@ -104,8 +104,46 @@ capabilities: { drop: [ALL] }
   {{- .Values.cluster | default (printf "%s.%s" (include "datad.name" .) .Release.Namespace) }}
 {{- end }}
 
+{{/* Prints the names of the flags in extraArgs and of the variables in extraEnv, as a JSON list. */}}
+{{- define "datad.extraSettings" }}
+  {{- $names := list }}
+  {{- range .Values.extraArgs }}
+    {{- $names = append $names (splitList "=" . | first) }}
+  {{- end }}
+  {{- range .Values.extraEnv }}
+    {{- $names = append $names .name }}
+  {{- end }}
+  {{- toJson $names }}
+{{- end }}
+
+{{/* Rejects a flag that the chart sets too, because the program accepts it only once. */}}
+{{- define "datad.validateExtraArgs" }}
+  {{- $taken := dict "--cluster" "set cluster" "--replicas" "set replicas.perKey" }}
+  {{- range list "--name" "--listen" "--advertise" "--http" "--cluster-key-file" "--admin-token-file" }}
+    {{- $_ := set $taken . "remove it" }}
+  {{- end }}
+  {{- if .Values.sources.git }}
+    {{- $_ := set $taken "--git" "use sources.git alone" }}
+  {{- end }}
+  {{- if .Values.sources.credentialsSecret }}
+    {{- $_ := set $taken "--origin-credentials" "use sources.credentialsSecret alone" }}
+  {{- end }}
+  {{- range empty .Values.tokens.secret | ternary list (list "--auth" "--rules" "--tokens") }}
+    {{- $_ := set $taken . "use tokens.secret alone" }}
+  {{- end }}
+  {{- range empty .Values.tls.secret | ternary list (list "--http-tls-cert" "--http-tls-key") }}
+    {{- $_ := set $taken . "use tls.secret alone" }}
+  {{- end }}
+  {{- range include "datad.extraSettings" . | fromJsonArray }}
+    {{- if hasKey $taken . }}
+      {{- fail (printf "extraArgs has %s, which the chart sets; %s" . (get $taken .)) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{/* Rejects values that would give a broken cluster or an open proxy. */}}
 {{- define "datad.validate" }}
+  {{- include "datad.validateExtraArgs" . }}
   {{- $sources := .Values.sources }}
   {{- if not (or $sources.git $sources.mirrors) }}
     {{- fail "no source is set; set sources.git, such as https://github.com/{key}.git, or sources.mirrors" }}

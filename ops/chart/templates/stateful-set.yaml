@@ -11,6 +11,11 @@
 {{- $containerSecurity := include "datad.containerSecurityDefaults" . | fromYaml }}
 {{- $extraVolumes := concat (.Values.extraVolumes | default list) (.Values.volumes | default list) }}
 {{- $extraMounts := concat (.Values.extraVolumeMounts | default list) (.Values.volumeMounts | default list) }}
+{{- $extra := include "datad.extraSettings" . | fromJsonArray }}
+{{- $extraPaths := list }}
+{{- range $extraMounts }}
+{{- $extraPaths = append $extraPaths .mountPath }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -37,7 +42,7 @@ spec:
       # The variables for a Service named datad would look like settings.
       enableServiceLinks: false
       # Must cover preStop, --drain-timeout and twice --shutdown-timeout.
-      terminationGracePeriodSeconds: 300
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 300 | int }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
         {{- range . }}
@@ -100,7 +105,9 @@ spec:
             - --host-name={{ $name }},{{ $host }},{{ $host }}.svc,{{ $host }}.svc.cluster.local
             - --cluster-key-file=/secrets/cluster/cluster.key
             - --admin-token-file=/secrets/cluster/admin.token
+            {{- if not (or (has "--shutdown-timeout" $extra) (has "DATAD_SHUTDOWN_TIMEOUT" $extra)) }}
             - --shutdown-timeout=2m
+            {{- end }}
             - --replicas={{ .Values.replicas.perKey }}
             {{- with .Values.sources.git }}
             - {{ print "--git=" . | quote }}
@@ -131,12 +138,16 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- if not (has "DATAD_ZONE" $extra) }}
             # Since 1.35, Kubernetes copies this label from the node to the pod. Without it, the cluster has no zones.
             - name: DATAD_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            {{- end }}
+            {{- if not (has "DATAD_AT" $extra) }}
             # Commands run by `kubectl exec` then need neither a token nor a certificate.
             - name: DATAD_AT
               value: unix:/data/admin.sock
+            {{- end }}
             {{- range .Values.extraEnv }}
             - {{ include "datad.withTextValue" . }}
             {{- end }}
@@ -162,7 +173,9 @@ spec:
           securityContext: {{ include "datad.override" (list $containerSecurity .Values.securityContext) }}
           volumeMounts:
             - { name: data, mountPath: /data }
+            {{- if not (has "/tmp" $extraPaths) }}
             - { name: tmp, mountPath: /tmp }
+            {{- end }}
             {{- range $volume, $secret := $secrets }}
             {{- if $secret }}
             - { name: {{ $volume }}, mountPath: /secrets/{{ $volume }}, readOnly: true }
@@ -198,7 +211,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}
         resources:
           requests: { storage: {{ quote .Values.storage.size }} }
