@@ -9,6 +9,7 @@ use super::Cli;
 /// Options in the documents that belong to other programs, or to the simulator.
 const OF_OTHERS: &[&str] = &[
     "--all-features",
+    "--base-name",
     "--bench",
     "--bundle-uri",
     "--cfg",
@@ -19,14 +20,17 @@ const OF_OTHERS: &[&str] = &[
     "--filter",
     "--ignored",
     "--include-ignored",
+    "--input",
     "--lib",
     "--locked",
     "--manifest-path",
+    "--namespace",
     "--nocapture",
     "--no-block",
     "--no-fail-fast",
     "--plaintext",
     "--profile",
+    "--pull",
     "--release",
     "--repository",
     "--rounds",
@@ -37,6 +41,7 @@ const OF_OTHERS: &[&str] = &[
     "--shallow-since",
     "--test",
     "--timeline",
+    "--values",
     "--workspace",
 ];
 
