@@ -48,9 +48,9 @@ async fn a_browser_gets_a_page_or_a_redirect_to_the_right_path() {
     );
     let text = String::from_utf8(page.into_body().to_vec()).unwrap();
     let links: Vec<&str> = text.split("href=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
-    assert!(links.contains(&"/-/status"), "{text}");
+    assert!(links.contains(&"status"), "{text}");
     for link in links {
-        assert_eq!(front.get(link).await.status(), StatusCode::OK, "{link}");
+        assert_eq!(front.get(&format!("/-/{link}")).await.status(), StatusCode::OK, "{link}");
     }
     assert_eq!(front.get("//evil.example/").await.status(), StatusCode::BAD_REQUEST);
     assert!(front.echo.held.lock().unwrap().is_empty(), "none of this is fetched");
