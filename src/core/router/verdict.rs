@@ -124,6 +124,11 @@ impl<R> Selection<R> {
         }
     }
 
+    /// Returns whether the fallback is incomplete without saying what it lacks.
+    pub(crate) fn lacks_unnamed(&self) -> bool {
+        self.fallback.as_ref().is_some_and(|fallback| fallback.verdict == Verdict::Missing(None))
+    }
+
     /// Counts a fetch of what is missing, after which holders are tried again. Returns whether it is allowed.
     pub(crate) fn start_fetch(&mut self) -> bool {
         self.is_settled = false;

@@ -119,6 +119,28 @@ impl Router {
         Ok(())
     }
 
+    /// Lets the holders be tried again after a check of the origin, if none has the references that the request reads. Only a check
+    /// completes a partial mirror, and a maximum age would postpone it. Returns whether there is such a retry.
+    pub(super) fn retry_with_check(&mut self) -> bool {
+        let Some((scoped, body)) = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept()) else {
+            return false;
+        };
+        let serve_stale = match self.policy.max_age {
+            Some((Duration::ZERO, _)) => return false,
+            Some((_, serve_stale)) => serve_stale,
+            None if scoped.is_listing(&self.parts, body) => ServeStale::IfCheckFails,
+            None => return false,
+        };
+        let has_failed = matches!(self.validation, ValidationState::Stale(_));
+        let is_resumed = matches!(self.selection.requirement, Requirement::SameBytes(_));
+        if !self.selection.lacks_unnamed() || has_failed || is_resumed || !self.selection.start_fetch() {
+            return false;
+        }
+        self.policy.max_age = Some((Duration::ZERO, serve_stale));
+        self.reset_attempts();
+        true
+    }
+
     /// Only a listing is answered before the copy is updated, unless its client requires data.
     fn awaits(&self) -> Awaits {
         let headers = &self.parts.headers;

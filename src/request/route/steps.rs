@@ -109,6 +109,7 @@ impl Router {
             }
             let mut candidates = match step {
                 Step::Try(candidates) => ranked(&self.shared, candidates),
+                _ if self.retry_with_check() => continue,
                 // No holder has a better response, so another copy would not help.
                 _ if self.selection.has_fallback() => match self.fetch_missing().await? {
                     Renewed::At(node) => vec![node],

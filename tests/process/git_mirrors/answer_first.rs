@@ -248,6 +248,29 @@ async fn the_rest_of_a_first_mirror_is_fetched_after_an_outage() {
 }
 
 #[tokio::test]
+async fn a_listing_completes_a_partial_mirror_within_its_maximum_age() {
+    let mut lab = Mirrored::start(1, "").await;
+    lab.cluster.nodes[0].ask(&["forget", REPO]).await.unwrap();
+    lab.cluster.until_held(REPO, 0).await;
+    lab.push_files("refs/pull/1/head", 1, 2 << 20).await;
+    lab.upstream.let_through(100_000);
+    let packs = lab.upstream.packs(REPO);
+    clone(&lab.cluster.nodes[0], &[]).await;
+    lab.until_packs(packs + 2).await;
+    lab.until_mirrored().await;
+
+    let node = &mut lab.cluster.nodes[0];
+    node.kill9();
+    lab.upstream.break_off();
+    lab.upstream.let_through(usize::MAX);
+    node.with("--git-max-age", "1h");
+    node.restart().await;
+    for protocol in [0, 2] {
+        assert!(ls_remote(&url(node), protocol).await.unwrap().contains("refs/pull/1/head"));
+    }
+}
+
+#[tokio::test]
 async fn a_node_without_a_provider_gets_a_commit_that_was_just_listed() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"first")]).await;
