@@ -108,6 +108,7 @@ impl Backend {
             buffer: BytesMut::new(),
             request: AbortOnDropHandle::new(tokio::spawn(pump(request_body, stdin))),
             stderr: Some(AbortOnDropHandle::new(tokio::spawn(tail(stderr)))),
+            stderr_text: String::new(),
             start: ResponseStart::Data,
             _permit: permit,
             reading,
@@ -242,6 +243,8 @@ struct Reply {
     buffer: BytesMut,
     request: AbortOnDropHandle<Result<(), BoxError>>,
     stderr: Option<AbortOnDropHandle<String>>,
+    /// The result of `stderr`, once that has ended.
+    stderr_text: String,
     start: ResponseStart,
     _permit: Permit,
     reading: ReadGuard,
@@ -264,11 +267,7 @@ impl Reply {
             return Err(suspect(&String::from_utf8_lossy(&self.buffer), "git cannot create a pack".to_owned()));
         }
         if self.start == ResponseStart::Refusal {
-            let stderr = self.stderr().await;
-            if stderr.contains("error: ") {
-                // The object exists but is unreadable.
-                return Err(suspect(&stderr, stderr.clone()));
-            }
+            self.require_readable().await?;
             // The client most likely wants an object that has not been fetched yet.
             let wanted = wanted(&self.buffer).map(|object| object.to_value());
             parts.headers.insert(SECOND_OPINION, wanted.unwrap_or(HeaderValue::from_static("?1")));
@@ -299,10 +298,24 @@ impl Reply {
             if start == ResponseStart::Preface && is_long_running(&self.buffer) {
                 return Ok(ResponseStart::Pack);
             }
-            if start != ResponseStart::Preface || self.buffer.len() >= CHUNK_BYTES || self.read().await? == 0 {
+            if start != ResponseStart::Preface || self.buffer.len() >= CHUNK_BYTES {
+                return Ok(start);
+            }
+            if self.read().await? == 0 {
+                // If a wanted object is damaged, git may exit without an error packet.
+                self.require_readable().await?;
                 return Ok(start);
             }
         }
+    }
+
+    /// Waits until git has ended, and fails if it has found an object that it cannot read.
+    async fn require_readable(&mut self) -> Result<(), ServeError> {
+        let stderr = self.stderr().await;
+        if stderr.lines().any(|line| line.starts_with("error: ")) {
+            return Err(suspect(&stderr, stderr.clone()));
+        }
+        Ok(())
     }
 
     /// Appends to the buffer, and returns the number of bytes.
@@ -343,9 +356,13 @@ impl Reply {
     }
 
     async fn stderr(&mut self) -> String {
-        let Some(stderr) = self.stderr.take() else { return String::new() };
-        let text = stderr.await.unwrap_or_default();
-        tracing::debug!(stderr = text.trim(), "git http-backend");
-        text.trim().to_owned()
+        if let Some(stderr) = self.stderr.take() {
+            let text = stderr.await.unwrap_or_default();
+            self.stderr_text = text.trim().to_owned();
+        }
+        if !self.stderr_text.is_empty() {
+            tracing::debug!(stderr = self.stderr_text, "git http-backend");
+        }
+        self.stderr_text.clone()
     }
 }

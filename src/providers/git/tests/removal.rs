@@ -35,7 +35,7 @@ async fn serve_during_removal(request: Request<Body>, start: &[u8]) -> Result<Re
     Ok(response.into_body().collect().await.map(|body| body.to_bytes()).map_err(|error| error.to_string()))
 }
 
-fn command(name: &str) -> Request<Body> {
+pub(super) fn command(name: &str) -> Request<Body> {
     let request = Request::post("/org/repo/git-upload-pack").header("git-protocol", "version=2");
     let request = request.header(header::CONTENT_TYPE, "application/x-git-upload-pack-request");
     request.body(full(format!("{:04x}command={name}\n00010000", name.len() + 13))).unwrap()

@@ -30,6 +30,25 @@ async fn keys_that_may_not_be_fetched_are_forbidden_before_git_runs() {
 }
 
 #[tokio::test]
+async fn a_git_that_exits_silently_is_suspect_only_if_it_cannot_read_an_object() {
+    for (stderr, is_damaged) in [
+        ("error: inflate: data stream error\nfatal: packed object 2d5e is corrupt", true),
+        ("fatal: protocol error: bad line length 2", false),
+    ] {
+        let lab = Lab::new().await;
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" = http-backend ] || exec git \"$@\"\n\
+             printf 'Content-Type: text/plain\\r\\n\\r\\n'\necho '{stderr}' >&2\nexit 1"
+        );
+        let provider = lab.provider_with("a", &script);
+        let key = key("org/repo");
+        provider.update(&key, alone()).await.unwrap();
+        let served = provider.serve(&key, removal::command("fetch")).await.map(|response| response.status());
+        assert_eq!(matches!(served, Err(ServeError::Suspect(_))), is_damaged, "{served:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_corrupt_mirror_is_made_anew_and_locks_of_a_killed_git_do_not_matter() {
     let lab = Lab::new().await;
     let provider = lab.provider("a");
