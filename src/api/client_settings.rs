@@ -23,7 +23,8 @@ fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
     match kind.as_str() {
         "git" => git(mirror, cluster),
         "pypi" => {
-            let trust = if is_plain { format!("\nexport PIP_TRUSTED_HOST={host}") } else { String::new() };
+            let authority = authority(host);
+            let trust = if is_plain { format!("\nexport PIP_TRUSTED_HOST={authority}") } else { String::new() };
             format!(
                 "# {name}: pip and uv\nexport PIP_INDEX_URL={url}/simple/\nexport UV_DEFAULT_INDEX={url}/simple/{trust}"
             )
@@ -56,7 +57,7 @@ fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
 /// Explains how a client sends its token. It is a comment, so that the recipe can be pasted as a whole.
 fn login(mirror: &Mirror, cluster: &str, host: &str) -> String {
     let Mirror { name, kind, .. } = mirror;
-    let authority = host.split('/').next().unwrap_or(host);
+    let authority = authority(host);
     let machine =
         authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(name, _)| name);
     match kind.as_str() {
@@ -78,6 +79,11 @@ fn login(mirror: &Mirror, cluster: &str, host: &str) -> String {
         }
         _ => "# login: add --oauth2-bearer TOKEN".to_owned(),
     }
+}
+
+/// Removes the path below which a gateway is served.
+fn authority(host: &str) -> &str {
+    host.split('/').next().unwrap_or(host)
 }
 
 fn git(mirror: &Mirror, cluster: &str) -> String {

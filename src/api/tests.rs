@@ -308,3 +308,11 @@ fn a_problem_has_more_than_a_status_and_may_come_from_any_server() {
     assert_eq!(serde_json::from_value::<Problem>(foreign).unwrap().detail, "not from here");
     assert!(serde_json::from_value::<Problem>(Value::Null).is_err());
 }
+
+#[test]
+fn pip_trusts_the_host_of_a_gateway_that_is_served_below_a_path() {
+    let mirror: super::mirrors::Mirror = serde_json::from_value(json!({ "name": "pypi", "kind": "pypi" })).unwrap();
+    let settings = mirror.client_settings("http://cache:8400/mirror/");
+    assert!(settings.contains("PIP_INDEX_URL=http://cache:8400/mirror/pypi/simple/\n"), "{settings}");
+    assert!(settings.ends_with("PIP_TRUSTED_HOST=cache:8400"), "{settings}");
+}
