@@ -88,5 +88,5 @@ async fn many_clones_at_once_share_the_open_files() {
     }
     is_well(&cluster.nodes[0], "pinned").await;
     was_not_blamed(&cluster.nodes[0]);
-    assert_eq!(cluster.nodes[0].ready_holders("repo").await, ["n1"]);
+    cluster.until_held("repo", 1).await;
 }

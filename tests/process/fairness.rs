@@ -39,6 +39,8 @@ async fn single_clones_go_through_at_any_node_while_another_client_makes_forty()
     let cluster = Cluster::start_with(2, &patient, &["--git", &upstream.git_template()], limited).await;
     let ports = [0, 1].map(|number| cluster.nodes[number].http);
     Checkout::clone(ports[0], "/org/repo", &[]).await.unwrap();
+    // Without the mirror, shallow clones would be relayed.
+    cluster.until_stored().await;
 
     // Each wants another depth, so that git runs for each.
     let depth = |number: usize| format!("--depth={}", number + 1);

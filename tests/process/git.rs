@@ -374,6 +374,8 @@ async fn clones_of_the_same_cost_one_run_of_git_until_something_is_pushed() {
         .await;
         let port = cluster.nodes[0].http;
         Checkout::clone(port, "/some/repo", &[]).await.unwrap();
+        // A cold clone may end before the mirror is stored.
+        cluster.until_held(REPO, 1).await;
         let runs = || {
             let text = std::fs::read_to_string(&*list.borrow()).unwrap();
             text.lines().filter(|line| *line == "http-backend").count()

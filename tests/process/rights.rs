@@ -73,8 +73,8 @@ async fn git_clones_what_its_user_may_read_and_nothing_else() {
     let file = folder.path().join("alice.token").display().to_string();
     let own = ["--admin-token-file", &file];
     let ask = async |words: &[&str]| cluster.nodes[1].ask(&[words, &own].concat()).await;
+    eventually("it is stored", || async { ask(&["locate", "org/repo"]).await.unwrap().contains("ready") }).await;
     assert_eq!(ask(&["keys"]).await.unwrap().trim(), "org/repo");
-    assert!(ask(&["locate", "org/repo"]).await.unwrap().contains("ready"));
     let refused = ask(&["pin", "org/repo"]).await.unwrap_err();
     assert!(refused.contains("permission denied for alice"), "{refused}");
     assert!(cluster.nodes[1].log().contains("(alice)"), "the log names who wanted a change");

@@ -50,9 +50,14 @@ async fn one_holder_builds_archives_and_their_bytes_survive_a_failover_and_a_res
 async fn archives_are_built_once_and_contain_what_git_exports() {
     let lab = Lab::start(1, "git_repo_depth = 2").await;
     let id = lab.text("echo '* -export-subst' >.git/info/attributes; git rev-parse trunk").await;
+    // The first ones may come from a snapshot, before the mirror is stored.
+    assert_golden(lab.node()).await;
+    lab.cluster.until_held(REPO, 1).await;
+    assert_golden(lab.node()).await;
+    let built = metric(lab.node(), "git_answers_made").await;
     assert_golden(lab.node()).await;
     lab.get(&format!("archive/{id}.zip")).await;
-    assert_eq!(metric(lab.node(), "git_answers_made").await, 3, "the mirror's first pack, and two archives");
+    assert_eq!(metric(lab.node(), "git_answers_made").await, built);
 
     let github = |route| lab.url(route).replacen("/-/", "/", 1);
     for (url, arguments) in [
