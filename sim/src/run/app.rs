@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{CHECK_INTERVAL, HEALING, Run};
-use crate::{cluster::Machine, model::Violation};
+use crate::{cluster::Machine, model::Violation, script::BuiltinApp};
 
 /// How long the cluster has been whole when the final check starts.
 const SETTLING: Duration = Duration::from_secs(5);
@@ -15,9 +15,9 @@ impl Run {
     /// Waits until the cluster has healed, and runs the final checks.
     pub(super) fn finish_app(&mut self) -> Result<(), Violation> {
         self.await_workloads()?;
-        let time_limit = HEALING * (1 + self.faults.to_restart() as u32);
-        if !self.advance_until(time_limit, Self::is_whole)? {
-            return Err(Violation::liveness(12, "the nodes do not agree on their members after the faults"));
+        self.await_members()?;
+        if self.cluster.upgrade && self.script.app == Some(BuiltinApp::Messages) {
+            self.complete_upgrade()?;
         }
         self.advance(self.cluster.clock.now() + SETTLING)?;
         let checks = self.cluster.deployment.iter().flat_map(|deployment| deployment.application.final_checks.clone());
@@ -38,6 +38,23 @@ impl Run {
             }
         }
         self.advance(self.cluster.clock.now() + CHECK_INTERVAL)
+    }
+
+    fn await_members(&mut self) -> Result<(), Violation> {
+        let time_limit = HEALING * (1 + self.faults.to_restart() as u32);
+        if !self.advance_until(time_limit, Self::is_whole)? {
+            return Err(Violation::liveness(12, "the nodes do not agree on their members after the faults"));
+        }
+        Ok(())
+    }
+
+    /// Restarts all nodes with the current release. At a host of the previous one, messages and timers wait.
+    fn complete_upgrade(&mut self) -> Result<(), Violation> {
+        self.cluster.trace.note("the upgrade is completed");
+        self.cluster.upgrade = false;
+        let machines = self.script.core().iter().map(|name| self.cluster.number(name)).collect();
+        self.faults.roll(machines);
+        self.await_members()
     }
 
     fn await_workloads(&mut self) -> Result<(), Violation> {

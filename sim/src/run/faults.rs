@@ -189,6 +189,11 @@ impl Faults {
         self.rolls.iter().map(|roll| roll.waiting.len() + usize::from(roll.current.is_some())).sum()
     }
 
+    /// Restarts `machines` one after the other, the last one first.
+    pub(super) fn roll(&mut self, machines: Vec<usize>) {
+        self.rolls.push(Roll { waiting: machines, current: None });
+    }
+
     /// Begins a fault.
     pub(super) fn begin(&mut self, number: usize, fault: &Fault, cluster: &mut Cluster, rng: &mut StdRng) {
         let kind = &fault.kind;
@@ -222,8 +227,7 @@ impl Faults {
                 }
             }
             FaultKind::Roll { nodes, replicas, weight } => {
-                let waiting = nodes.iter().rev().map(|name| cluster.number(name)).collect();
-                self.rolls.push(Roll { waiting, current: None });
+                self.roll(nodes.iter().rev().map(|name| cluster.number(name)).collect());
                 if let Some(replicas) = replicas {
                     cluster.set_replicas(*replicas);
                 }
