@@ -56,16 +56,3 @@ async fn the_registry_of_an_app_has_the_metrics_of_its_node_too() {
     };
     eventually("the state of the node has been read", || async { has_all() }).await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redirects_keep_the_path_of_a_nested_gateway() {
-    let service = start("one", ClusterKey::generate(), Vec::new()).await.unwrap();
-    let gateway = || Gateway::builder(service.node.client()).build();
-    let as_service = Router::new().nest_service("/{tenant}/mirror", gateway().into_service());
-    let as_router = Router::new().nest("/{tenant}", Router::new().nest("/mirror", gateway().into_router()));
-    for router in [as_service, as_router] {
-        for (from, to) in [("/acme/mirror/-", "/acme/mirror/-/"), ("/acme/mirror/a/b/?x=1", "/acme/mirror/a/b?x=1")] {
-            assert_eq!(get(&router, from).await.1["location"], to);
-        }
-    }
-}

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use axum::{
-    extract::{NestedPath, OriginalUri},
+    extract::NestedPath,
     response::{IntoResponse, Response},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -62,20 +62,12 @@ pub(crate) fn redirect<B>(request: &Request<B>) -> Option<Response> {
         }
         _ => return None,
     };
-    let prefix = mount_path(request).unwrap_or_default();
+    // An application's router has removed the path below which it serves the gateway.
+    let prefix = request.extensions().get::<NestedPath>().map_or("", |nested| nested.as_str().trim_end_matches('/'));
     let to = format!("{prefix}{to}");
     let location = HeaderValue::from_str(&to).ok()?;
     let headers = [(header::LOCATION, location), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     Some((StatusCode::TEMPORARY_REDIRECT, headers, format!("see {to}\n")).into_response())
-}
-
-/// Returns the path that an application's router has removed. Its pattern may have parameters, such as `/{tenant}`.
-fn mount_path<B>(request: &Request<B>) -> Option<String> {
-    let pattern = request.extensions().get::<NestedPath>()?.as_str();
-    let OriginalUri(original) = request.extensions().get()?;
-    let depth = pattern.trim_end_matches('/').matches('/').count();
-    let segments = original.path().split('/').filter(|segment| !segment.is_empty());
-    Some(segments.take(depth).map(|segment| format!("/{segment}")).collect())
 }
 
 #[cfg(test)]
