@@ -65,6 +65,8 @@ advisories() {
 
 # Lints of the benchmarks; docs; each feature alone; and the oldest toolchain that we promise.
 builds() {
+  need jq jq
+  install_missing
   # In the folder of the tests, these would hold cargo's lock against other parts.
   export CARGO_TARGET_DIR=$PWD/target/check
   # tests/run lints the tests and examples.
@@ -81,7 +83,10 @@ builds() {
   oldest=$(sed -nE 's/^rust-version = "(.*)"$/\1/p' Cargo.toml)
   toolchain=$PWD/target/rust-$oldest
   [ -x "$toolchain/bin/cargo" ] || micromamba create --quiet --yes --prefix "$toolchain" --channel conda-forge "rust=$oldest"
-  PATH=$toolchain/bin:$PATH cargo check --quiet "${all[@]}"
+  # rusqlite needs a newer one, as docs/stores.md says.
+  features=$(cargo metadata --no-deps --format-version 1 |
+    jq -r '[.packages[] | .name + "/" + (.features | keys[]) | select(endswith("/sqlite") | not)] | join(",")')
+  PATH=$toolchain/bin:$PATH cargo check --quiet --workspace --features "$features"
 }
 
 # An application's seed is the same run with and without the simulator's features.
