@@ -35,7 +35,10 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
-use super::idle_connections::{Activity, IdleConnections, slot};
+use super::{
+    backlog,
+    idle_connections::{Activity, IdleConnections, slot},
+};
 use crate::gateway::{auth::access::Peer, service::Service, state::Closing};
 
 /// The timeout for the next request's headers, and thus the keep-alive timeout. It matches other servers, so that load
@@ -95,9 +98,7 @@ pub(crate) trait Listen: Send + Sized {
     }
 
     /// Stops listening, and returns the connections that clients have already begun.
-    fn close(self) -> BoxStream<'static, (Self::Stream, Peer, Revoked)> {
-        stream::empty().boxed()
-    }
+    fn close(self) -> BoxStream<'static, (Self::Stream, Peer, Revoked)>;
 }
 
 impl Listen for TcpListener {
@@ -109,16 +110,25 @@ impl Listen for TcpListener {
 
     async fn next(&mut self) -> io::Result<(TcpStream, Peer)> {
         let (stream, from) = self.accept().await?;
-        tune(&stream);
-        let to = stream.local_addr().ok().map(|address| address.ip());
-        let is_local = self.local_addr()?.ip().to_canonical().is_loopback();
-        Ok((stream, Peer::Tcp { from, to, is_local, is_encrypted: false, certified: None }))
+        Ok(prepare(stream, from, is_on_loopback(self)))
     }
 
-    fn close(mut self) -> BoxStream<'static, (TcpStream, Peer, Revoked)> {
-        let backlog: Vec<_> = std::iter::from_fn(|| self.next().now_or_never()?.ok()).collect();
-        stream::iter(backlog).map(|(stream, peer)| (stream, peer, None)).boxed()
+    fn close(self) -> BoxStream<'static, (TcpStream, Peer, Revoked)> {
+        let is_local = is_on_loopback(&self);
+        let begun = stream::iter(backlog::close_tcp(self)).map(move |(stream, from)| prepare(stream, from, is_local));
+        begun.map(|(stream, peer)| (stream, peer, None)).boxed()
     }
+}
+
+fn is_on_loopback(listener: &TcpListener) -> bool {
+    listener.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback())
+}
+
+/// Sets the options of an accepted connection, and describes its client.
+fn prepare(stream: TcpStream, from: SocketAddr, is_local: bool) -> (TcpStream, Peer) {
+    tune(&stream);
+    let to = stream.local_addr().ok().map(|address| address.ip());
+    (stream, Peer::Tcp { from, to, is_local, is_encrypted: false, certified: None })
 }
 
 impl Listen for UnixListener {
@@ -130,6 +140,10 @@ impl Listen for UnixListener {
 
     async fn next(&mut self) -> io::Result<(UnixStream, Peer)> {
         Ok((self.accept().await?.0, Peer::Unix))
+    }
+
+    fn close(self) -> BoxStream<'static, (UnixStream, Peer, Revoked)> {
+        stream::iter(backlog::close_unix(self)).map(|stream| (stream, Peer::Unix, None)).boxed()
     }
 }
 
@@ -143,12 +157,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Listen for mpsc::Receiv
 
     async fn next(&mut self) -> io::Result<(S, Peer)> {
         match self.recv().await {
-            Some((stream, from)) => {
-                Ok((stream, Peer::Tcp { from, to: None, is_local: false, is_encrypted: false, certified: None }))
-            }
+            Some((stream, from)) => Ok((stream, external_peer(from))),
             None => std::future::pending().await,
         }
     }
+
+    fn close(mut self) -> BoxStream<'static, (S, Peer, Revoked)> {
+        mpsc::Receiver::close(&mut self);
+        let queued = stream::poll_fn(move |context| self.poll_recv(context));
+        queued.map(|(stream, from)| (stream, external_peer(from), None)).boxed()
+    }
+}
+
+fn external_peer(from: SocketAddr) -> Peer {
+    Peer::Tcp { from, to: None, is_local: false, is_encrypted: false, certified: None }
 }
 
 /// Accepts and serves until `shutdown`, then drains.
@@ -176,27 +198,29 @@ pub(crate) async fn serve(
         idle: idle.clone(),
     };
     debug!(%address, "gateway started");
+    // The accepted connection that waits for a slot.
+    let mut waiting = None;
     loop {
-        let accepted = async {
-            let (stream, peer) = listener.next().await?;
-            Ok::<_, io::Error>((stream, peer, slot(&slots, &idle).await))
-        };
         tokio::select! {
             () = &mut shutdown => break,
             () = &mut sweep => {}
-            accepted = accepted => match accepted {
-                Ok((stream, peer, slot)) => {
+            accepted = listener.next(), if waiting.is_none() => match accepted {
+                Ok((stream, peer)) => {
                     let revoked = listener.revoked(&stream);
-                    connections.spawn(Box::new(stream), peer, revoked, slot);
+                    waiting = Some((stream, peer, revoked));
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
+            slot = slot(&slots, &idle), if waiting.is_some() => {
+                let (stream, peer, revoked) = waiting.take().expect("the branch requires it");
+                connections.spawn(Box::new(stream), peer, revoked, slot);
+            }
         }
     }
-    let mut begun = listener.close();
+    let mut begun = stream::iter(waiting).chain(listener.close());
     stop.cancel();
     let serve_begun = async {
         while let Some((stream, peer, revoked)) = begun.next().await {

@@ -3,6 +3,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `listen` | the accept loop, connection timeouts and graceful shutdown |
+//! | `backlog` | closes a listening socket without resetting the connections that wait in it |
 //! | `tls` | HTTPS, with certificates that reload |
 //! | `embedded` | the gateway as a `tower` service in the program's own server |
 //! | `idle_connections` | evicts idle connections at the connection limit |
@@ -11,6 +12,7 @@
 //! **A sweep finds stalled clients**, because their responses are not polled. jemalloc returns their memory; glibc
 //! keeps it, and mimalloc returns less.
 
+mod backlog;
 pub(super) mod embedded;
 pub(super) mod idle_connections;
 pub(super) mod listen;

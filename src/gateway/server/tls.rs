@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use futures::stream::{self, BoxStream};
+use futures::stream::{self, BoxStream, StreamExt};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Empty;
 use hyper::{
@@ -232,9 +232,7 @@ async fn accept(
     loop {
         while handshakes.try_join_next().is_some() {}
         by_age.retain(|handshake| !handshake.is_finished());
-        // The backlog comes first, because closing the socket resets its connections.
         let accepted = tokio::select! {
-            biased;
             accepted = listener.next() => accepted,
             () = closing.cancelled() => break,
         };
@@ -246,27 +244,37 @@ async fn accept(
                 continue;
             }
         };
-        let config = certificate.0.current.load().server.clone();
-        let opened = opened.clone();
         if by_age.len() >= handshakes_max
             && let Some(oldest) = by_age.pop_front()
         {
             oldest.abort();
         }
-        by_age.push_back(handshakes.spawn(async move {
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, open(stream, config)).await {
-                Ok(Ok(Some(stream))) => {
-                    let peer = certified(peer, &stream);
-                    drop(opened.send((stream, peer)).await);
-                }
-                Ok(Ok(None)) => {}
-                Ok(Err(error)) => debug!(%peer, %error, "TLS handshake failed"),
-                Err(_) => debug!(%peer, "TLS handshake timed out"),
-            }
-        }));
+        by_age.push_back(handshakes.spawn(handshake(stream, peer, certificate.clone(), opened.clone())));
     }
-    drop(listener);
+    let mut backlog = listener.close();
+    while let Some((stream, peer, _)) = backlog.next().await {
+        handshakes.spawn(handshake(stream, peer, certificate.clone(), opened.clone()));
+    }
     while handshakes.join_next().await.is_some() {}
+}
+
+/// Sends the connection to `opened` if its handshake succeeds in time.
+async fn handshake(
+    stream: TcpStream,
+    peer: Peer,
+    certificate: Certificate,
+    opened: mpsc::Sender<(TlsStream<TcpStream>, Peer)>,
+) {
+    let config = certificate.0.current.load().server.clone();
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, open(stream, config)).await {
+        Ok(Ok(Some(stream))) => {
+            let peer = certified(peer, &stream);
+            drop(opened.send((stream, peer)).await);
+        }
+        Ok(Ok(None)) => {}
+        Ok(Err(error)) => debug!(%peer, %error, "TLS handshake failed"),
+        Err(_) => debug!(%peer, "TLS handshake timed out"),
+    }
 }
 
 /// Marks `peer` as encrypted, and adds its certificate's common name.
@@ -313,31 +321,47 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn silent_clients_keep_no_others_out() {
-        let folder = tempfile::tempdir().unwrap();
-        let chain = folder.path().join("cert.pem");
-        let key = folder.path().join("key.pem");
+    /// Returns a certificate with its files in `folder`, and a client that trusts it.
+    fn self_signed(folder: &Path) -> (Certificate, TlsConnector) {
+        let chain = folder.join("cert.pem");
+        let key = folder.join("key.pem");
         let own = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         std::fs::write(&chain, own.cert.pem()).unwrap();
         std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let mut encrypted = TlsListener::with_handshake_limit(
-            listener,
-            Certificate::read(&chain, &key, ClientCertificate::NotAsked).unwrap(),
-            2,
-        )
-        .unwrap();
-        let mut silent = Vec::new();
-        for _ in 0..5 {
-            silent.push(TcpStream::connect(address).await.unwrap());
-        }
         let mut known = RootCertStore::empty();
         known.add(own.cert.der().clone()).unwrap();
         let config = ClientConfig::builder_with_provider(Arc::new(crate::util::crypto::provider()));
         let config = config.with_safe_default_protocol_versions().unwrap();
         let connector = TlsConnector::from(Arc::new(config.with_root_certificates(known).with_no_client_auth()));
+        (Certificate::read(&chain, &key, ClientCertificate::NotAsked).unwrap(), connector)
+    }
+
+    #[tokio::test]
+    async fn closing_completes_the_handshakes_of_the_backlog() {
+        let folder = tempfile::tempdir().unwrap();
+        let (certificate, connector) = self_signed(folder.path());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // It blocks, so the reactor does not see the connection before the listener closes.
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.set_nonblocking(true).unwrap();
+        let client = TcpStream::from_std(client).unwrap();
+        let mut begun = TlsListener::new(listener, certificate).unwrap().close();
+        let shaken = connector.connect(ServerName::try_from("localhost").unwrap(), client);
+        let (client, served) = tokio::join!(shaken, begun.next());
+        assert!(client.is_ok() && served.is_some());
+    }
+
+    #[tokio::test]
+    async fn silent_clients_keep_no_others_out() {
+        let folder = tempfile::tempdir().unwrap();
+        let (certificate, connector) = self_signed(folder.path());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut encrypted = TlsListener::with_handshake_limit(listener, certificate, 2).unwrap();
+        let mut silent = Vec::new();
+        for _ in 0..5 {
+            silent.push(TcpStream::connect(address).await.unwrap());
+        }
         let client = TcpStream::connect(address).await.unwrap();
         let both = async {
             let shaken = connector.connect(ServerName::try_from("localhost").unwrap(), client);

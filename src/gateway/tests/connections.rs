@@ -121,3 +121,61 @@ async fn stopping_breaks_off_requests_that_do_not_end_by_themselves() {
     let mut rest = Vec::new();
     let _ = tokio::time::timeout(TIMEOUT, busy.read_to_end(&mut rest)).await.expect("the connection was closed");
 }
+
+const HEALTH_CHECK: &[u8] = b"GET /-/healthz HTTP/1.1\r\nhost: localhost\r\n\r\n";
+
+/// Sends a request and blocks, so the reactor does not see the connection.
+fn send_health_check<S: std::io::Write>(mut stream: S) -> S {
+    stream.write_all(HEALTH_CHECK).unwrap();
+    stream
+}
+
+fn assert_answered(mut stream: impl std::io::Read) {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+}
+
+#[tokio::test]
+async fn stopping_answers_the_connections_in_the_backlog() {
+    let front = front().await;
+    let gateway = || Gateway::builder(front.node.client()).build();
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let clients = [(); 3].map(|()| send_health_check(std::net::TcpStream::connect(address).unwrap()));
+    gateway().serve(listener, async {}).await.unwrap();
+    clients.into_iter().for_each(assert_answered);
+
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("socket");
+    let listener = tokio::net::UnixListener::bind(&path).unwrap();
+    let client = send_health_check(std::os::unix::net::UnixStream::connect(&path).unwrap());
+    gateway().serve_unix(listener, async {}).await.unwrap();
+    assert_answered(client);
+
+    front.stop().await;
+}
+
+#[tokio::test]
+async fn stopping_answers_the_connections_that_wait_for_a_slot() {
+    let front = front().await;
+    let (accepted, connections) = tokio::sync::mpsc::channel(3);
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        let (mut ours, theirs) = tokio::io::duplex(4_096);
+        ours.write_all(HEALTH_CHECK).await.unwrap();
+        accepted.send((theirs, front.address)).await.unwrap();
+        clients.push(ours);
+    }
+    // The first connection then has the slot, the second waits for it, and the third is queued.
+    let two_are_taken = async { drop(accepted.reserve_many(2).await) };
+    let gateway = Gateway::builder(front.node.client()).connections_max(1).build();
+    gateway.serve_accepted(connections, two_are_taken).await;
+    for mut client in clients {
+        let mut response = Vec::new();
+        client.read_to_end(&mut response).await.unwrap();
+        assert_answered(&response[..]);
+    }
+    front.stop().await;
+}
