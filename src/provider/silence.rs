@@ -21,16 +21,24 @@ pub(crate) struct SilenceClock(Arc<Mutex<State>>);
 struct State {
     since: Option<Instant>,
     is_continuous: bool,
+    has_waited: bool,
 }
 
 impl SilenceClock {
     /// Starts a clock that each byte resets, but that never stops. It also suits providers with a client of their own.
     pub(crate) fn continuous() -> Self {
-        Self(Arc::new(Mutex::new(State { since: Some(Instant::now()), is_continuous: true })))
+        Self(Arc::new(Mutex::new(State { since: Some(Instant::now()), is_continuous: true, has_waited: false })))
     }
 
     pub(crate) fn note_waiting(&self) {
-        self.state().since.get_or_insert_with(Instant::now);
+        let mut state = self.state();
+        state.since.get_or_insert_with(Instant::now);
+        state.has_waited = true;
+    }
+
+    /// Returns whether the node's HTTP client has waited for the origin at all.
+    pub(crate) fn has_waited(&self) -> bool {
+        self.state().has_waited
     }
 
     pub(crate) fn note_received(&self) {

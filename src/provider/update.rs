@@ -78,6 +78,8 @@ pub struct UpdateContext {
     /// The content to store, if the cluster has computed it.
     pub(crate) derived: Option<bytes::Bytes>,
     wanted_parts: Vec<String>,
+    /// Set if the provider has decided the outcome without asking its origin.
+    pub(crate) decided_locally: Arc<OnceLock<()>>,
 }
 
 /// The progress of an update. Clones share the counters.
@@ -153,6 +155,7 @@ impl UpdateContext {
             is_suspect: false,
             derived: None,
             wanted_parts: Vec::new(),
+            decided_locally: Arc::default(),
         }
     }
 

@@ -541,9 +541,15 @@ fn take_batched(parts: &Parts, key: &Key, claimed: DataVersion) -> Option<Batche
 /// Records what the outcome of an update says about the origin and the local copy.
 async fn record_update(parts: &Parts, task: &Task, context: &UpdateContext, outcome: &Result<(), UpdateError>) {
     let Task { key, reason, cancel, .. } = task;
+    let is_answer = match outcome {
+        Ok(()) => context.changed() == Some(false),
+        Err(error) => matches!(error, UpdateError::NotFound | UpdateError::NoStore),
+    };
     // After a successful copy, the key is up to date no matter what the origin told this node.
     match context.peers() {
         [] if context.derived.is_some() => {}
+        // Otherwise it would end an outage, and the next request would wait for the origin again.
+        [] if is_answer && context.decided_locally.get().is_some() => {}
         // A preempted update says nothing about the origin.
         [] if cancel.is_cancelled() && matches!(outcome, Err(UpdateError::Unavailable(_))) => {}
         [] => parts.routing.origins.record(key, outcome.as_ref().err()),

@@ -82,6 +82,11 @@ impl OriginCall {
         CURRENT.try_with(|call| call.borrow().clock.clone()).unwrap_or_default()
     }
 
+    /// Returns whether the current call is known to have sent no request through the node's HTTP client.
+    pub(crate) fn has_sent_nothing() -> bool {
+        CURRENT.try_with(|call| !call.borrow().clock.has_waited()).unwrap_or(false)
+    }
+
     pub(crate) fn long_query() -> Option<String> {
         Some(CURRENT.try_with(|call| call.borrow().query.clone()).ok()??.0)
     }

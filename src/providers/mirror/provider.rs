@@ -33,6 +33,7 @@ use crate::{
         empty,
         expiry::{HEURISTIC_MIN, stated_max_age},
         header_names::{DOCUMENT, MAX_AGE, MOVED_TO, REMOVED},
+        tier::OriginCall,
     },
     providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, origin::identity, parts::plain},
 };
@@ -300,11 +301,15 @@ impl Provider for Mirror {
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.engine.check(&self.file_of(key))?;
         context.note_validates();
-        if context.peers().is_empty() {
-            self.update_from_origin(key, context).await
-        } else {
-            self.files.update(key, context).await
+        if !context.peers().is_empty() {
+            return self.files.update(key, context).await;
         }
+        let decided_locally = context.decided_locally.clone();
+        let result = self.update_from_origin(key, context).await;
+        if OriginCall::has_sent_nothing() {
+            let _ = decided_locally.set(());
+        }
+        result
     }
 
     fn small_export(&self, key: &Key) -> Option<&'static str> {

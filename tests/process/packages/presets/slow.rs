@@ -119,3 +119,25 @@ async fn an_outage_stays_known_without_requests_until_a_slow_probe_succeeds() {
     sleep(Duration::from_secs(20)).await;
     assert_eq!(tag.digest().await, tag.new);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_update_that_sends_no_request_does_not_end_an_outage() {
+    let long_query = format!("/v2/app/tags/list?last={}", "x".repeat(600));
+    let mut waited = Vec::new();
+    for is_absent in [true, false] {
+        let tag = MovedTag::start(1, true).await;
+        let node = &tag.cluster.nodes[0];
+        tag.delay("", HANG);
+        assert_eq!(tag.digest().await, tag.old);
+        if is_absent {
+            assert!(node.client.update(&"oci/app/@blobs/no-digest".parse().unwrap()).await.is_err());
+        } else {
+            assert!(timeout(Duration::from_secs(1), get(node, &long_query)).await.is_err());
+        }
+        sleep(Duration::from_secs(2)).await;
+        let began = Instant::now();
+        assert_eq!(tag.digest().await, tag.old);
+        waited.push(began.elapsed().as_secs());
+    }
+    assert!(waited.iter().all(|seconds| *seconds < 2), "the paused clock has advanced by {waited:?} s");
+}
