@@ -78,6 +78,27 @@ fn a_cluster_of_terabytes_runs_at_a_scale_and_is_reported_in_its_real_sizes() {
     assert!(cost["curve"].as_array().unwrap().len() >= 5);
 }
 
+/// Both requests end just before their node does. The replay adds its own latency, so there the crash comes first.
+#[test]
+fn a_request_that_a_crash_ends_counts_with_the_time_that_it_has_waited() {
+    let recording = r#"{"what":"began","nodes":["a","b","c"],"keys":0,"settings":{"replicas":2}}
+{"what":"answered","at_ms":1000,"node":"c","key":0,"status":200,"took_ms":1500,"bytes":10}
+{"what":"answered","at_ms":2400,"node":"c","key":1,"status":200,"took_ms":100,"bytes":10}
+{"what":"event","at_ms":2500,"node":"a","event":"fetched","key":0}
+{"what":"event","at_ms":2500,"node":"a","event":"fetched","key":1}
+{"what":"lost","at_ms":2500,"node":"c"}
+{"what":"event","at_ms":3000,"node":"a","event":"member_dead","member":"c"}
+{"what":"reached","at_ms":4000,"node":"c"}
+{"what":"ended","at_ms":5000}
+"#;
+    let place = tempfile::tempdir().unwrap();
+    fs::write(place.path().join("day.jsonl"), recording).unwrap();
+    let (status, said) = run(place.path(), "run --seed 1 --scenario day.jsonl");
+    assert_eq!(status, 0, "{said}");
+    let counts = said.lines().find_map(|line| line.strip_prefix("waited over a second")).unwrap();
+    assert_eq!(counts.split_whitespace().collect::<Vec<_>>(), ["1", "1"], "{said}");
+}
+
 #[test]
 fn blame_plots_when_a_failure_became_inevitable_and_names_the_fault_and_the_messages_of_that_moment() {
     let place = tempfile::tempdir().unwrap();

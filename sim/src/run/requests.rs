@@ -44,6 +44,8 @@ use crate::{
 const UNDER_WAY_MAX: usize = 1_024;
 /// A client gets old data if no node with the newest has answered within this time.
 const NEWEST_PATIENCE: Duration = Duration::from_secs(2);
+/// A request that takes longer counts as one that waited.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// The results of requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
@@ -54,7 +56,7 @@ pub struct Counts {
     pub good: u64,
     /// Failed requests for keys that exist.
     pub failed: u64,
-    /// Requests that waited for longer than a second.
+    /// Requests that waited for longer than a second, for an answer or until their node went down.
     pub waited: u64,
 }
 
@@ -325,7 +327,11 @@ impl Requests {
 
     /// Forgets the requests at machines that lost their process since: their callers are gone, too.
     pub fn forget_gone(&mut self, cluster: &Cluster) {
-        self.under_way.retain(|_, asked| cluster.machines[asked.machine].started() == Some(asked.started));
+        let now = cluster.clock.now();
+        let is_gone = |asked: &Asked| cluster.machines[asked.machine].started() != Some(asked.started);
+        let waited = self.under_way.values().filter(|asked| is_gone(asked) && now > asked.began + LONG_WAIT);
+        self.counts.waited += waited.count() as u64;
+        self.under_way.retain(|_, asked| !is_gone(asked));
     }
 
     /// Forgets requests at machines that do not count any more.
@@ -506,7 +512,7 @@ impl Requests {
         self.counts.good += u64::from(answer.is_good());
         let has_to_succeed = asked.kind.is_read() || asked.kind.is_update();
         self.counts.failed += u64::from(!answer.is_good() && exists && has_to_succeed);
-        self.counts.waited += u64::from(took > Duration::from_secs(1));
+        self.counts.waited += u64::from(took > LONG_WAIT);
         let mut truth = cluster.oracle.truth();
         truth.probes.hit(match answer {
             Answer::Body(..) | Answer::Rest(..) | Answer::Updated(..) => "answered",
