@@ -10,7 +10,7 @@
 //! | `auth/` | authentication and authorization |
 //! | `data`, `headers`, `client_limits` | the data path, its header rules and its per-client limits |
 //! | `admin/` | the admin API, webhooks and the status page |
-//! | `problem` | error responses (RFC 9457) |
+//! | `problem`, `git_errors` | error responses (RFC 9457), and their form for git |
 //! | `metrics/`, `access_log`, `request_feed` | observability |
 //! | `reloadable` | values that are reloaded when their files change |
 
@@ -20,6 +20,7 @@ pub(crate) mod auth;
 mod builder;
 mod client_limits;
 mod data;
+mod git_errors;
 mod headers;
 mod internal_redirect;
 #[cfg(feature = "metrics")]

@@ -11,7 +11,9 @@ use super::{
     access_log::{AccessLogEntry, line::LogLine},
     admin::{audit::AuditEntry, routes::routes},
     auth::{access::Peer, principal::Principal},
-    data, headers,
+    data,
+    git_errors::GitRequest,
+    headers,
     server::{
         idle_connections::ActiveRequest,
         slow_readers::{Guards, MonitoredBody},
@@ -65,7 +67,9 @@ impl Service {
         let log = self.state.access_log.as_ref().filter(|_| !is_admin);
         let mut guards =
             Guards { log: log.map(|log| LogLine::begin(log, now_ms, peer, &identity, &request)), ..Guards::default() };
-        let response = self.dispatch(peer, principal, is_admin, is_change, request, &mut guards).instrument(span).await;
+        let git_request = GitRequest::of(&request);
+        let mut response =
+            self.dispatch(peer, principal, is_admin, is_change, request, &mut guards).instrument(span).await;
         if let Some(line) = &mut guards.log {
             line.set_response(&response);
         }
@@ -77,6 +81,9 @@ impl Service {
         }
         #[cfg(feature = "metrics")]
         guards.in_flight.replace(measured.finish(&self.state.client.shared().context.name, &response));
+        if let Some(git_request) = git_request {
+            response = Box::pin(git_request.explain(response)).await;
+        }
         response.map(|body| self.state.slow_readers.watch(body, guards, active))
     }
 
