@@ -7,6 +7,7 @@
 mod app;
 mod certificates;
 mod concerns;
+mod disks;
 mod finding;
 mod members;
 mod queues;
@@ -46,6 +47,7 @@ pub(crate) fn diagnose(
     let replicas = replicas::diagnose(view.me(), responses);
     let is_repairing = replicas.iter().any(|finding| matches!(finding.severity, Severity::Error | Severity::Pending));
     let mut findings = members::diagnose(view, responses, is_repairing);
+    findings.extend(disks::diagnose(view));
     findings.extend(requests::diagnose(service, origin_problems));
     findings.extend(replicas);
     findings.extend(zones::diagnose(view, responses, spread));
