@@ -115,6 +115,9 @@ pub struct NodeConfig {
     pub validation_timeout: Duration,
     /// How long "not found" and "forbidden" results are cached. Default 30 s; 0 disables the cache. Updates, pins and
     /// webhooks bypass it.
+    ///
+    /// With the default value, a missing git repository or commit is checked again at most once a second, unless the repository has
+    /// a maximum age. Any other value turns that off, as does [`NodeBuilder::not_found_ttl`](crate::NodeBuilder::not_found_ttl).
     #[serde(with = "humantime_serde")]
     pub not_found_ttl: Duration,
     /// How long a member must be dead before its keys are replicated elsewhere. Default 60 s, so that a restart moves

@@ -262,6 +262,9 @@ async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
     if plan.has_validation_timeout {
         builder = builder.validation_timeout(plan.config.validation_timeout);
     }
+    if plan.has_not_found_ttl {
+        builder = builder.not_found_ttl(plan.config.not_found_ttl);
+    }
     #[cfg(feature = "etcd")]
     let builder = match &plan.etcd {
         Some(etcd) => builder.etcd(etcd.clone()),

@@ -67,6 +67,7 @@ pub(super) struct Plan {
     pub(super) is_child: bool,
     pub(super) is_offline: bool,
     pub(super) has_validation_timeout: bool,
+    pub(super) has_not_found_ttl: bool,
     pub(super) access_log: Option<PathBuf>,
     pub(super) public_url: Option<url::Url>,
 }
@@ -154,6 +155,7 @@ impl Plan {
             is_child: false,
             is_offline,
             has_validation_timeout: own.has_validation_timeout,
+            has_not_found_ttl: own.has_not_found_ttl,
             access_log: own.access_log,
             public_url: own.provider.web.public_url,
             data,

@@ -38,6 +38,8 @@ pub(crate) const SEC_PURPOSE: HeaderName = HeaderName::from_static("sec-purpose"
 pub(crate) const DOCUMENT: HeaderName = HeaderName::from_static("x-datad-document");
 /// The request header by which the entry node states a maximum age: milliseconds, or `any`.
 pub(crate) const MAX_AGE: HeaderName = HeaderName::from_static("x-datad-max-age");
+/// Asks a node to relay a request for a repository, because no disk has space for what it wants.
+pub(crate) const NO_SPACE: HeaderName = HeaderName::from_static("x-datad-no-space");
 /// The number of clients that a request stands for, so that the holder can detect hot keys.
 pub(crate) const USES: HeaderName = HeaderName::from_static("x-datad-uses");
 /// Marks an older peer's request as a loop check, and has the chain.

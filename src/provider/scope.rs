@@ -51,6 +51,8 @@ impl<P: Into<String>> FromIterator<P> for Scope {
 pub(crate) struct Unstored {
     /// The names that it lists.
     pub(crate) scope: Option<Scope>,
+    /// The names that it implies a change of, without listing them.
+    pub(crate) unlisted: Option<Scope>,
     /// The parts that it sends.
     pub(crate) parts: Vec<String>,
     /// The names that the origin has for what it sends, each with its part.
@@ -78,6 +80,8 @@ pub struct Miss {
     pub(crate) parts: Vec<String>,
     /// Whether the origin has recently listed all of them.
     pub(crate) is_listed: bool,
+    /// How long the request waits for their download before it is relayed.
+    pub(crate) relay_delay: Duration,
 }
 
 /// A provider that can check and update a part of a key, also while other updates of that key run.
@@ -101,6 +105,34 @@ pub trait Scoped: Send + Sync {
 
     /// Returns whether a request only lists names, so that a check alone can answer it.
     fn is_listing(&self, _request: &Parts, _body: &[u8]) -> bool {
+        false
+    }
+
+    /// Returns whether a request extends a shallow history. A copy that doubts its answer asks for a check.
+    fn deepens(&self, _request: &Parts, _body: &[u8]) -> bool {
+        false
+    }
+
+    /// Returns the names that have probably moved if the origin has a part that no listing has shown.
+    fn main_names(&self) -> Option<Scope> {
+        None
+    }
+
+    /// Returns whether a request for what the origin recently lacked has the origin asked again.
+    fn rechecks_absence(&self, _key: &Key) -> bool {
+        false
+    }
+
+    /// Asks the origin about a key that no node holds, as cheaply as possible.
+    ///
+    /// # Errors
+    /// [`UpdateError::NotFound`] if it lacks the key.
+    async fn probe_absent(&self, _key: &Key) -> Result<(), UpdateError> {
+        Err(UpdateError::NotFound)
+    }
+
+    /// Returns whether the origin can probably answer a request, so that it need not wait for disk space.
+    fn can_relay(&self, _key: &Key, _request: &Parts) -> bool {
         false
     }
 

@@ -336,6 +336,10 @@ pub(crate) async fn fetch_instead(shared: &Shared, call: calls::FetchInstead) ->
     }
     let fetch = async {
         match kind {
+            // A request that can be relayed never fails over for lack of space.
+            FetchKind::Miss if shared.disk.space.can_relay(&key) => {
+                updater.ensure_for(key, OriginAccess::Cached, Interest::default()).await
+            }
             FetchKind::Miss => updater.ensure_for(key, OriginAccess::Cached, Interest::bypassing()).await,
             FetchKind::Repair => updater.ensure(key, OriginAccess::Cached, UpdateReason::Repair).await,
             FetchKind::Refresh if is_held => updater.refresh(key, Vec::new()).await,

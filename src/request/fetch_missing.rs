@@ -6,7 +6,7 @@
 //!    |-- no holder has it             |                               |
 //!    |-- Renew{key, at_least} ------->| waits for a running update
 //!    |                                |-- refresh ------------------->|
-//!    |<-- Ready[H], or not found -----|   a miss is cached
+//!    |<-- Ready[H], or not found -----|   a miss is cached, and `absence` rechecks it
 //! ```
 
 use std::{
@@ -18,7 +18,7 @@ use std::{
 use http::Response;
 use tokio::time::Instant;
 
-use super::{failover::Failover, fetch_on_miss::RETRY, scoped_update};
+use super::{absence, failover::Failover, fetch_on_miss::RETRY, scoped_update};
 use crate::{
     core::{placement::FAILOVERS_MAX, registry::HolderState, updater::FETCH_MAX},
     key::{Key, NodeName},
@@ -159,8 +159,15 @@ async fn search(
         if has(provider, key, wanted).await.map_err(|error| Rejection::Failed(error.to_string()))? {
             return Ok(ready());
         }
-        if registered.as_ref().is_some_and(|(_, since)| searched >= Some(*since)) || routing.origins.lacks(key, wanted)
+        let was_absent = routing.origins.lacks(key, wanted);
+        if let (AtLeast::Part(part), Some((Some(want), _)), true) = (wanted, &registered, was_absent)
+            && std::mem::take(&mut tries_by_name)
         {
+            want.mark_tried();
+            absence::recheck_part(shared, key, part).await;
+            continue;
+        }
+        if was_absent || registered.as_ref().is_some_and(|(_, since)| searched >= Some(*since)) {
             routing.origins.record_lacking(key, wanted);
             // The origin's version is the newest, even if the client names a later one.
             return Ok(if matches!(wanted, AtLeast::Version(_)) { ready() } else { Ensured::NotFound });

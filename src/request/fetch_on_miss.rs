@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{failover::Failover, relay::relays};
+use super::{absence, failover::Failover, relay::relays};
 use crate::{
     core::{
         registry::HolderState,
@@ -253,6 +253,9 @@ async fn ensure_here(shared: &Arc<Shared>, wanted: &Wanted<'_>, apart_from: &mut
     let source = provider.and_then(|provider| provider.block_source(wanted.key));
     let _want = source.and_then(|_| shared.routing.wanted_parts.register(wanted.key, SPARSE_READ));
     let local = || async move {
+        if wanted.origin == OriginAccess::Cached {
+            Box::pin(absence::recheck_key(shared, wanted.key)).await;
+        }
         let ensured = shared.ports.updater.ensure_for(wanted.key.clone(), wanted.origin, wanted.interest.clone()).await;
         ensured.map(|ensured| match ensured {
             // `Later` does not fail over, which would only delay a caller that can read from the origin.

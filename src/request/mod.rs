@@ -28,8 +28,10 @@
 //! The decisions are in `core/router`. A request reads snapshots, and waits for an actor only if data must be fetched. If the local
 //! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair. A fetch or validation
 //! that fails for a reason of the node's own goes through `failover`. A request from a lower tier passes `loop_check` before either.
-//! What a client gets of a repository before a copy has it becomes a `pending_fetch`. `zone_reads` reports the reads that left the zone.
+//! What a client gets of a repository before a copy has it becomes a `pending_fetch`, and `absence` asks again for what its origin has lacked.
+//! `zone_reads` reports the reads that left the zone.
 
+mod absence;
 mod age;
 mod attempt;
 pub(crate) mod blocks;

@@ -1,12 +1,12 @@
 //! Fetches what clients were served before a copy had it, so that the same requests work in a later outage.
 //!
 //! ```text
-//!   a listing or a relay --> saved --> due --> no holder? the leader fetches the key --> its scopes --> its parts --> done
-//!                                       ^------------------------- backoff <-- any failure
+//!   a listing, a relay   --> saved --> due --> no holder? the leader fetches the key --> its scopes --> its parts
+//!   or a fetch by id                    ^------- backoff <-- any failure           done <-- what is unlisted <--'
 //! ```
 //!
-//! An attempt waits for its update as a client would, so that update never counts as abandoned. It ends early if the key is
-//! forgotten, evicted or denied, does not fit, or is gone at the origin.
+//! An attempt waits for its update as a client would, so that update never counts as abandoned. It also waits for evictions, which a
+//! relayed client does not. It ends early if the key is forgotten, evicted or denied, is too large, or is gone at the origin.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -137,13 +137,26 @@ async fn fetch(shared: &Arc<Shared>, Due { key, fetch, is_retry }: &Due) -> Step
         // A broken reference must not hold up the others.
         outcome = outcome.and(step);
     }
-    outcome.and(fetch_parts(shared, key, Vec::from_iter(fetch.parts.iter().cloned())).await)
+    let parts = Vec::from_iter(fetch.parts.iter().cloned());
+    let step = if is_local {
+        fetch_parts_here(shared, key, parts).await
+    } else {
+        fetch_parts_at_holder(shared, key, parts).await
+    };
+    outcome = outcome.and(step);
+    // Last, because no client has read it.
+    if let Some(scope) = &fetch.unlisted {
+        outcome = outcome.and(update_at_holder(shared, key, scope).await);
+    }
+    outcome
 }
 
 async fn fetch_key(shared: &Arc<Shared>, key: &Key) -> Step {
     let deadline = Instant::now() + FETCH_MAX;
     let wanted = Wanted { deadline, interest: Interest::BACKGROUND, ..Wanted::for_request(key, 0) };
     match ensure(shared, &wanted).await {
+        // Each further attempt would download it again. While all nodes are full, none downloads anything.
+        Ok(Ensured::Failed { kind: FailureKind::NoRoom, .. }) => Err(Attempted::Obsolete),
         Ok(ensured) => judge(&ensured),
         Err(rejection) => Err(Attempted::Failed(rejection.to_string())),
     }
@@ -172,14 +185,8 @@ async fn update_at_holder(shared: &Arc<Shared>, key: &Key, scope: &Scope) -> Ste
 }
 
 /// Parts that the origin refuses are left out.
-async fn fetch_parts(shared: &Arc<Shared>, key: &Key, parts: Vec<String>) -> Step {
-    if parts.is_empty() {
-        return Ok(());
-    }
-    let is_held = shared.lookup.own_claim(key).is_some_and(HolderState::is_there);
-    let Some(scoped) = scoped_update::provider(shared, key).filter(|_| is_held) else {
-        return fetch_parts_at_holder(shared, key, parts).await;
-    };
+async fn fetch_parts_here(shared: &Arc<Shared>, key: &Key, parts: Vec<String>) -> Step {
+    let Some(scoped) = scoped_update::provider(shared, key).filter(|_| !parts.is_empty()) else { return Ok(()) };
     let fetch = async |parts| match scoped_update::run(shared, key, KeyPart::Wants(parts)).await {
         Ok(_) => Ok(()),
         Err(error) => judge(&scoped_update::reply(shared, error)),
@@ -210,11 +217,6 @@ fn judge(ensured: &Ensured) -> Step {
     match ensured {
         Ensured::Ready(_) => Ok(()),
         Ensured::NotFound | Ensured::Forbidden(..) => Err(Attempted::Obsolete),
-        Ensured::Failed { kind, .. } | Ensured::Later { kind, .. }
-            if matches!(kind, FailureKind::NoRoom | FailureKind::NodeFull) =>
-        {
-            Err(Attempted::Obsolete)
-        }
         failure => Err(Attempted::Failed(failure.error_text().unwrap_or_else(|| "it has not finished".to_owned()))),
     }
 }

@@ -6,8 +6,10 @@ use futures::FutureExt;
 use tokio::{sync::oneshot, time::timeout};
 use tracing::Instrument;
 
+use super::served_early;
 use crate::{
     core::{
+        balancer::Need,
         events::Why,
         membership::Capability,
         registry::{ClaimState, HolderState},
@@ -15,7 +17,7 @@ use crate::{
     },
     key::Key,
     net::wire::Ensured,
-    provider::{AskedAt, DataVersion, NoPeers, Progress, Scoped, UpdateContext, UpdateError, UpdateReason},
+    provider::{AskedAt, DataVersion, NoPeers, Progress, Scoped, Unstored, UpdateContext, UpdateError, UpdateReason},
     runtime::{
         Shared, counts::Source, running_updates::stall_timeout, stored_version::claim_if_newer, validations::KeyPart,
     },
@@ -39,6 +41,36 @@ pub(super) async fn run(shared: &Arc<Shared>, key: &Key, part: KeyPart) -> Resul
     };
     shared.context.spawn(task.in_current_span());
     result.await.map_err(interrupted)?
+}
+
+/// Returns whether an update succeeds within `limit`. After that it is cancelled, to leave the link to a relay. It continues if
+/// another update of the key runs, which may wait for the same download.
+pub(super) async fn attempt(shared: &Arc<Shared>, key: &Key, part: KeyPart, limit: Duration) -> bool {
+    let node = shared.clone();
+    let subject = (key.clone(), part);
+    let (sender, result) = oneshot::channel();
+    let task = async move {
+        let attempt = update_or_yield(&node, &subject.0, &subject.1, limit).boxed();
+        let _ = sender.send(node.routing.validations.scoped_attempts.join_running(&subject, attempt).await);
+    };
+    shared.context.spawn(task.in_current_span());
+    matches!(timeout(limit, result).await, Ok(Ok(true)))
+}
+
+async fn update_or_yield(shared: &Shared, key: &Key, part: &KeyPart, limit: Duration) -> bool {
+    let routing = &shared.routing;
+    let mut update = update(shared, key, part).boxed();
+    if let Ok(result) = timeout(limit, &mut update).await {
+        return result.is_ok();
+    }
+    let is_shared = routing.running_updates.is_running(key)
+        || routing.validations.scoped_updates.is_any_running(|(other, _)| other == key);
+    if is_shared {
+        return update.await.is_ok();
+    }
+    drop(update);
+    claim_if_newer(&shared.context, &shared.lookup, &shared.ports.registry, key).await;
+    false
 }
 
 /// Waits for the running update of `part`, if there is one.
@@ -89,7 +121,7 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
             () = stall_timeout(&progress, limit) => Err(UpdateError::Unavailable(format!("no progress within {limit:?}"))),
         }
     };
-    let (result, _) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(update).await;
+    let (result, upstream) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(update).await;
     if context.changed() != Some(false) {
         let source = Source::origin(&shared.context.present.borrow().upstreams, key);
         routing.counts.fetched(source, context.progress_bytes(), result.is_err());
@@ -109,10 +141,34 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
         // This update, or one that it has joined, may have committed some references.
         _ => claim_if_newer(&shared.context, &shared.lookup, &ports.registry, key).await,
     }
-    if let Err(error) = &result {
-        tracing::info!(%key, %error, "update failed");
+    match &result {
+        Ok(_) if context.changed() == Some(true) => {
+            shared.disk.space.forget_refusal(key);
+            if matches!(part, KeyPart::Named(_)) {
+                follow_push(shared, scoped, key).await;
+            }
+        }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::info!(%key, %error, "update failed");
+            if matches!(error, UpdateError::NoRoom(_)) {
+                shared.disk.space.refuse(key, Need::Unknown);
+            }
+        }
+    }
+    if upstream.stale.is_some() && matches!(part, KeyPart::Scope(_)) {
+        // The copy may still lack what an earlier listing has shown.
+        return result.and(Err(UpdateError::Unavailable("the upstream tier has only a stale copy".to_owned())));
     }
     result
+}
+
+/// Leaves a pending fetch of the names that a part was probably pushed to. Otherwise a key whose clients ask only for parts would have
+/// old names in an outage.
+async fn follow_push(shared: &Shared, scoped: &dyn Scoped, key: &Key) {
+    if let Some(names) = scoped.main_names() {
+        served_early::record_if_room(shared, key, Unstored { unlisted: Some(names), ..Unstored::default() }).await;
+    }
 }
 
 /// Converts an error into the reply for the node that has the request.

@@ -14,6 +14,14 @@ pub(super) async fn record(shared: &Shared, key: &Key, unstored: Unstored) {
     shared.routing.pending_fetches.add(key, &fetch).await;
 }
 
+/// Like [`record`], unless too many keys have a pending fetch.
+pub(super) async fn record_if_room(shared: &Shared, key: &Key, unstored: Unstored) {
+    let has_room = shared.routing.pending_fetches.table().has_room(key);
+    if has_room {
+        record(shared, key, unstored).await;
+    }
+}
+
 /// Returns a reference within `scope` whose tip a client has fetched, and the local copy lacks.
 pub(super) async fn lacking_tip(shared: &Shared, key: &Key, scope: &Scope) -> Option<String> {
     let scoped = shared.context.provider.as_ref()?.scoped(key)?;

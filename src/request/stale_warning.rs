@@ -12,7 +12,7 @@ use crate::{
     core::router::{StaleReason, Validated},
     key::Key,
     net::wire::calls::FailedCheck,
-    provider::{Body, VALIDATION},
+    provider::{Body, FRESH, VALIDATION},
     runtime::Shared,
 };
 
@@ -25,22 +25,25 @@ pub(super) fn record(shared: &Shared, key: &Key, outcome: &Validated) {
         return;
     }
     let failure = match outcome {
-        Validated::Stale(reason) if *reason != StaleReason::Deleted => Some(*reason),
+        Validated::Stale(reason) => Some(*reason),
         _ => None,
     };
     shared.routing.origins.record_check(key, failure);
 }
 
-/// Lets the provider add its warning to a response that needed no validation itself.
+/// Lets the provider add its warning if the request's own validation has failed. Without one, the latest of its key counts.
 pub(super) async fn add(shared: &Shared, key: &Key, request: &Parts, response: Response<Body>) -> Response<Body> {
-    if request.method == Method::POST
-        && !response.headers().contains_key(VALIDATION)
-        && let Some(scoped) = shared.context.provider.as_ref().and_then(|provider| provider.scoped(key))
-        && let Some(reason) = failed_check(shared, key).boxed().await
-    {
-        return scoped.warn_stale(response, &reason.to_string());
+    let provider = shared.context.provider.as_ref().filter(|_| request.method == Method::POST);
+    let Some(scoped) = provider.and_then(|provider| provider.scoped(key)) else { return response };
+    let failure = match response.headers().get(VALIDATION) {
+        Some(label) if label == FRESH => None,
+        Some(label) => Some(StaleReason::from_label(label.as_bytes())).filter(|_| !shared.context.is_offline),
+        None => failed_check(shared, key).boxed().await,
+    };
+    match failure {
+        Some(reason) => scoped.warn_stale(response, &reason.to_string()),
+        None => response,
     }
-    response
 }
 
 /// Asks the holder that validates `key`, but only if there is a sign of a failure.

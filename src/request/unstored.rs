@@ -3,9 +3,10 @@
 //! | this node | the request |
 //! | --- | --- |
 //! | has no copy | is relayed, if the provider can do that |
-//! | lacks what it wants | is relayed if that is less than the copy would download, and otherwise waits for just its wants |
+//! | lacks what it wants | waits for just its wants, or is relayed if those take long and it needs less than the copy would download |
+//! | has no space for what it wants | is relayed, whatever it needs |
 //!
-//! Neither takes a slot of the updater. What is relayed becomes a [pending fetch](super::pending_fetch).
+//! None takes a slot of the updater. What is relayed becomes a [pending fetch](super::pending_fetch).
 
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
@@ -14,15 +15,25 @@ use futures::FutureExt;
 use http::{Method, Request, Response};
 use tracing::{Instrument, debug, error};
 
-use super::{local::serve_local, origin_gate::gate_of, scoped_update, served_early};
+use super::{absence, local::serve_local, origin_gate::gate_of, scoped_update, served_early};
 use crate::{
     core::updater::{Query, Source},
     key::Key,
     net::wire::{Purpose, Rejection},
-    provider::{self, Body, LISTED, Provider, Scoped, ServeError, Unstored, UpdateError, UpdateReason, VALIDATION},
+    provider::{
+        self, AtLeast, Body, LISTED, Miss, PassThrough, Provider, Scoped, ServeError, Unstored, UpdateError,
+        UpdateReason, VALIDATION, header_names::NO_SPACE,
+    },
     runtime::{Shared, validations::KeyPart},
     util::{body::guarded, trace},
 };
+
+/// Whether a copy can get what a request wants.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Space {
+    Available,
+    Lacking,
+}
 
 /// # Errors
 /// [`Rejection::Malformed`] if the request has to wait for an update, and [`Rejection::Failed`] if the origin has failed it.
@@ -33,31 +44,70 @@ pub(super) async fn serve(
     key: &Key,
     request: Request<Bytes>,
 ) -> Result<Response<Body>, Rejection> {
+    if request.headers().contains_key(NO_SPACE) {
+        return relay(shared, provider, key, request, Space::Lacking).await.ok_or_else(declined);
+    }
     let (head, body) = request.into_parts();
     let miss = scoped.miss(key, &head, &body).await;
     let request = Request::from_parts(head, body);
-    let declined = || Rejection::Malformed("only a copy can serve this request".to_owned());
-    let Some(miss) = miss else { return relay(shared, provider, key, request).await.ok_or_else(declined) };
+    let Some(miss) = miss else {
+        if absence::is_rechecked(shared, key) && was_not_found(shared, key) {
+            // The caller asks again if the key turns out to exist.
+            return Err(Rejection::NotHeld);
+        }
+        return relay(shared, provider, key, request, Space::Available).await.ok_or_else(declined);
+    };
     if !miss.is_listed && request.headers().get(VALIDATION).is_some_and(|state| state == LISTED) {
         return Err(declined());
     }
-    if !miss.parts.is_empty() {
-        if let Some(response) = relay(shared, provider, key, request.clone()).await {
-            return Ok(response);
-        }
-        if !miss.is_listed {
-            return Err(declined());
-        }
-        let _transfer = shared.routing.pending_fetches.begin_transfer(key);
-        match scoped_update::run(shared, key, KeyPart::Wants(miss.parts)).await {
-            Ok(_) => {}
-            // A full update makes space or repairs the copy, and can fail over.
-            Err(UpdateError::NoRoom(_) | UpdateError::Failed(_)) => return Err(declined()),
-            Err(_) if !shared.context.is_running() => return Err(Rejection::Stopping),
-            Err(error) => return Err(Rejection::Failed(error.to_string())),
-        }
+    if !miss.parts.is_empty()
+        && let Some(response) = fetch_or_relay(shared, provider, key, &request, miss).await?
+    {
+        return Ok(response);
     }
     serve_local(shared, key, &Purpose::Serve, request.map(provider::full)).await.map_err(|_| declined())
+}
+
+/// Returns the origin's response, or `None` once the copy has what the request wants.
+async fn fetch_or_relay(
+    shared: &Arc<Shared>,
+    provider: &dyn Provider,
+    key: &Key,
+    request: &Request<Bytes>,
+    miss: Miss,
+) -> Result<Option<Response<Body>>, Rejection> {
+    let space = if shared.disk.space.has_refused(key) { Space::Lacking } else { Space::Available };
+    let is_absent = |part: &String| shared.routing.origins.lacks(key, &AtLeast::Part(part.clone()));
+    if !miss.is_listed && space == Space::Available && miss.parts.iter().any(is_absent) {
+        // A relay would ask the origin for each retry.
+        return Err(declined());
+    }
+    let _transfer = miss.is_listed.then(|| shared.routing.pending_fetches.begin_transfer(key));
+    let wants = KeyPart::Wants(miss.parts);
+    let may_wait = space == Space::Available && !miss.relay_delay.is_zero();
+    if may_wait && scoped_update::attempt(shared, key, wants.clone(), miss.relay_delay).await {
+        return Ok(None);
+    }
+    if let Some(response) = relay(shared, provider, key, request.clone(), space).await {
+        return Ok(Some(response));
+    }
+    if !miss.is_listed {
+        return Err(declined());
+    }
+    match scoped_update::run(shared, key, wants).await {
+        Ok(_) => Ok(None),
+        Err(UpdateError::NoRoom(_)) => {
+            relay(shared, provider, key, request.clone(), Space::Lacking).await.map(Some).ok_or_else(declined)
+        }
+        // A full update repairs the copy, and can fail over.
+        Err(UpdateError::Failed(_)) => Err(declined()),
+        Err(_) if !shared.context.is_running() => Err(Rejection::Stopping),
+        Err(error) => Err(Rejection::Failed(error.to_string())),
+    }
+}
+
+fn declined() -> Rejection {
+    Rejection::Malformed("only a copy can serve this request".to_owned())
 }
 
 /// Returns `None` if the provider relays no such request, or the origin does not answer it. The update then reports why.
@@ -66,8 +116,9 @@ async fn relay(
     provider: &dyn Provider,
     key: &Key,
     request: Request<Bytes>,
+    space: Space,
 ) -> Option<Response<Body>> {
-    if !may_relay(shared, key) {
+    if !may_relay(shared, key, space) {
         return None;
     }
     let (head, body) = request.into_parts();
@@ -75,6 +126,9 @@ async fn relay(
     let mut request = Request::from_parts(head, body);
     let transfer = is_transfer.then(|| shared.routing.pending_fetches.begin_transfer(key));
     request.extensions_mut().insert(gate_of(shared, key));
+    if space == Space::Lacking {
+        request.extensions_mut().insert(PassThrough);
+    }
     let relayed = AssertUnwindSafe(provider.serve_part(key, request)).catch_unwind();
     let mut response = match relayed.instrument(trace::span!("provider", %key)).await {
         Ok(Ok(response)) => response?,
@@ -98,15 +152,18 @@ async fn relay(
     Some(response.map(|body| guarded(body, transfer)))
 }
 
-fn may_relay(shared: &Shared, key: &Key) -> bool {
+fn may_relay(shared: &Shared, key: &Key, space: Space) -> bool {
     let routing = &shared.routing;
     let now = shared.context.uptime();
     let has_just_failed =
         routing.origins.backoff().cached_reply(now, key, Source::Origin, UpdateReason::Request).is_some();
-    let was_not_found = routing.origins.backoff().suspended_until(now, key, Query::Relay).is_some();
+    let may_get_copy = !has_just_failed && shared.disk.space.oversize(key).is_none();
     !shared.context.is_offline
-        && !has_just_failed
-        && !was_not_found
-        && shared.disk.space.oversize(key).is_none()
+        && (may_get_copy || space == Space::Lacking)
+        && !was_not_found(shared, key)
         && routing.pending_fetches.table().has_room(key)
+}
+
+fn was_not_found(shared: &Shared, key: &Key) -> bool {
+    shared.routing.origins.backoff().suspended_until(shared.context.uptime(), key, Query::Relay).is_some()
 }

@@ -44,6 +44,8 @@ pub(crate) struct Context {
     pub(crate) is_offline: bool,
     /// How long requests wait whose clients cannot tell a stale response: git listings, and reads of partly held files.
     pub(crate) long_wait: Wait,
+    /// Whether a repository's absence is checked again while it is cached. An explicit `not_found_ttl` turns that off.
+    pub(crate) rechecks_absences: bool,
     /// Cancelled when the node ends.
     pub(crate) stop: CancellationToken,
     /// The tasks that end with the node.
@@ -77,6 +79,7 @@ impl Context {
             services,
             is_offline: false,
             long_wait: Wait::Verdict,
+            rechecks_absences: true,
             stop,
             tasks,
             has_ended,

@@ -112,7 +112,11 @@ impl Origins {
             }
         }
         match error {
-            None | Some(UpdateError::NotFound) => self.record_check(key, None),
+            None => self.record_check(key, None),
+            Some(UpdateError::NotFound) => {
+                let is_known = self.failed_check(key) == Some(StaleReason::Deleted);
+                self.record_check(key, is_known.then_some(StaleReason::Deleted));
+            }
             Some(UpdateError::Denied(_)) if scoped.is_some() && self.denied_for(key).is_none() => {
                 lock(&self.denied_since).insert(key.clone(), now, now, FAILED_CHECK_TTL);
             }
@@ -182,12 +186,14 @@ impl Origins {
         self.breaker().admit_probe(self.context.uptime(), &origin)
     }
 
-    /// Records how a validation has ended, on whichever holder. `None` is an answer of the origin.
+    /// Records how a validation has ended, on whichever holder. `None` is a success.
     pub(crate) fn record_check(&self, key: &Key, failure: Option<StaleReason>) {
         if let Some(reason) = failure {
             lock(&self.failed_checks).insert(key.clone(), reason, self.context.uptime(), FAILED_CHECK_TTL);
         } else {
             lock(&self.failed_checks).remove(key);
+        }
+        if matches!(failure, None | Some(StaleReason::Deleted)) {
             lock(&self.denied_since).remove(key);
         }
     }

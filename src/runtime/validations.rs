@@ -94,6 +94,10 @@ pub(crate) struct Validations {
     /// The updates that checks have caused, and when each was requested.
     pub(crate) updates: SingleFlight<Key, (Ticket, Ensured)>,
     pub(crate) scoped_updates: SingleFlight<(Key, KeyPart), Result<DataVersion, UpdateError>>,
+    /// The scoped updates that yield to a relay if they take long, and whether each has succeeded.
+    pub(crate) scoped_attempts: SingleFlight<(Key, KeyPart), bool>,
+    /// Checks of an absent key or part, by the uptime at which each was due.
+    pub(crate) rechecks: SingleFlight<(Key, Option<String>, Duration), ()>,
     /// As `recent`, for parts of keys.
     recent_scopes: Mutex<TtlMap<(Key, Scope), Confirmation>>,
     pub(crate) handovers: Handovers,
@@ -115,6 +119,8 @@ impl Default for Validations {
             checks: SingleFlight::default(),
             updates: SingleFlight::default(),
             scoped_updates: SingleFlight::default(),
+            scoped_attempts: SingleFlight::default(),
+            rechecks: SingleFlight::default(),
             recent_scopes: Mutex::new(TtlMap::new(RECENT_MAX)),
             handovers: Handovers::default(),
             running: Mutex::default(),

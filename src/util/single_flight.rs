@@ -80,6 +80,11 @@ impl<K: Ord + Clone, V: Clone> SingleFlight<K, V> {
         self.lock().contains_key(key)
     }
 
+    /// Returns whether a key that `matches` has callers.
+    pub(crate) fn is_any_running(&self, matches: impl Fn(&K) -> bool) -> bool {
+        self.lock().keys().any(matches)
+    }
+
     async fn join<F: Future<Output = V>>(&self, key: &K, join: Join, work: impl FnOnce(usize) -> F) -> V {
         let caller = self.enter(key, join);
         let run = || async {

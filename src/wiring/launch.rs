@@ -45,6 +45,7 @@ pub(crate) struct Plan {
     pub(crate) services: Services,
     pub(crate) is_offline: bool,
     pub(crate) long_wait: Wait,
+    pub(crate) rechecks_absences: bool,
     pub(crate) world: Arc<dyn World>,
     /// URL of its HTTP gateway, for people.
     pub(crate) http: Option<String>,
@@ -108,6 +109,7 @@ impl Plan {
         context.services.announced = Services { is_disposable, is_previous_release, ..self.services };
         context.is_offline = self.is_offline;
         context.long_wait = self.long_wait;
+        context.rechecks_absences = self.rechecks_absences;
         let shared = Shared::new(context, net, seeds);
         let coordination = self.coordination;
         shared.lifecycle.saved_roster.start(saved);

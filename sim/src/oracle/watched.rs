@@ -316,6 +316,14 @@ impl Scoped for Watched {
         self.latest_scoped().is_listing(request, body)
     }
 
+    fn main_names(&self) -> Option<Scope> {
+        self.latest_scoped().main_names()
+    }
+
+    fn can_relay(&self, key: &Key, request: &Parts) -> bool {
+        self.inner_scoped(key).can_relay(key, request)
+    }
+
     async fn early_listing(&self, key: &Key, scope: &Scope) -> EarlyListing {
         self.inner_scoped(key).early_listing(key, scope).await
     }

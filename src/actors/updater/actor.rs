@@ -114,6 +114,7 @@ impl State {
             }
             Request::Lend { key } => self.lend(&key),
             Request::Reclaim { key, reply } => self.reclaim(&key, reply),
+            Request::LacksSpace { key } => self.lacks_space(&key),
             Request::Queues(reply) => {
                 let backlog = self.flights.backlog(self.parts.context.uptime());
                 let _ =
@@ -135,6 +136,17 @@ impl State {
         // The balancer repeats a removal by itself.
         if !self.follow_up(&key, admitted) && !removes {
             self.reject(key);
+        } else if self.running.get(&key).is_some_and(|job| job.lacks_space) {
+            self.lacks_space(&key);
+        }
+    }
+
+    /// Lets the callers that can read from the origin go, while the job waits for an eviction.
+    fn lacks_space(&mut self, key: &Key) {
+        let Some(job) = self.running.get_mut(key) else { return };
+        job.lacks_space = true;
+        for waiter in self.flights.take_waiters(key, |waiter| waiter.interest.demand.can_bypass) {
+            let _ = waiter.reply.send(failures::awaiting_space(&self.parts));
         }
     }
 

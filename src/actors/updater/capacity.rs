@@ -2,8 +2,9 @@
 //!
 //! **Large keys.** If a key does not fit, the node evicts until it does, and spares last copies if one of the next two
 //! nodes has space. If that cannot free enough, it evicts nothing. For a key of unknown size, such as a git clone, it
-//! stops once half of the disk is free. A repository, a pin and an explicit update wait for that. A requested file
-//! streams from the origin at once, and is downloaded again when there is space. An unpinned key that exceeds the gap
+//! stops once half of the disk is free. A pin, an explicit update and a pending fetch wait for that, while the clients of
+//! a repository are relayed. A requested file streams from the origin at once, and is downloaded again when there is space.
+//! An unpinned key that exceeds the gap
 //! between the watermarks gets no second copy in a full cache.
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
@@ -74,6 +75,9 @@ pub(super) async fn with_eviction<T, F: Future<Output = Result<T, UpdateError>>>
             return result.inspect(|_| note_arrival(parts, key, reason, is_large));
         }
         let need = announced.map_or(Need::Unknown, Need::Bytes);
+        if space.can_relay(key) {
+            parts.updater.lacks_space(key.clone());
+        }
         if is_passed_through() {
             if is_large && parts.lookup.fetchers(key).first() == Some(&parts.context.name) {
                 store_later(parts, key.clone(), need);

@@ -172,6 +172,13 @@ pub(super) fn later(parts: &Parts, reason: &str, retry_after: Duration) -> Ensur
     Ensured::Later { node, reason: reason.to_owned(), retry_after_ms: millis(retry_after), kind: FailureKind::Other }
 }
 
+/// Returns the reply to a caller that does not wait for an eviction. Unlike a failure, it causes no failover.
+pub(super) fn awaiting_space(parts: &Parts) -> Ensured {
+    let node = parts.context.name.clone();
+    let reason = "it has to evict other keys first".to_owned();
+    Ensured::Later { node, reason, retry_after_ms: millis(TOO_LARGE_BACKOFF_MIN), kind: FailureKind::NoRoom }
+}
+
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

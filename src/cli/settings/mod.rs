@@ -215,8 +215,10 @@ impl Settings {
         let lanes = !node.contains_key("updaters");
         node.entry("updaters").or_insert(BACKGROUND_UPDATERS.into());
         let has_validation_timeout = node.contains_key("validation_timeout");
+        let has_not_found_ttl = node.contains_key("not_found_ttl");
         let mut settings = Self { node: NodeConfig { dual_stack, lanes, ..node.try_into()? }, own: own.try_into()? };
         settings.own.has_validation_timeout = has_validation_timeout;
+        settings.own.has_not_found_ttl = has_not_found_ttl;
         settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();
@@ -241,6 +243,9 @@ impl Settings {
         }
         if !self.own.has_validation_timeout {
             table.remove("validation_timeout");
+        }
+        if !self.own.has_not_found_ttl {
+            table.remove("not_found_ttl");
         }
         table.extend(toml::Table::try_from(self.own.without_secrets())?);
         let options = options();

@@ -87,7 +87,8 @@ pub(crate) struct NodeOptions {
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
     validation_timeout: Option<Duration>,
-    /// How long to cache that a key is missing or refused at its origin [default: 30s]
+    /// How long to cache that a key is missing or refused at its origin. A missing git repository or commit is checked
+    /// again each second, unless this is set [default: 30s]
     #[arg(long, env = "DATAD_NOT_FOUND_TTL", value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]

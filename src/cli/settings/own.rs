@@ -97,6 +97,10 @@ pub(crate) struct OwnOptions {
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) has_validation_timeout: bool,
+    /// Whether the operator has set how long an absence is cached.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) has_not_found_ttl: bool,
     /// Maximum concurrent data requests, 1 to 1000000; further requests get 503 [default: 4096]
     #[arg(long, env = "DATAD_REQUESTS_MAX", value_name = "N")]
     pub(crate) requests_max: Option<usize>,

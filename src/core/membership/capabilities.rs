@@ -32,6 +32,8 @@ impl Capability<'static> {
     pub(crate) const HOSTING: Self = Self("hosting");
     /// Serves a git listing before its mirror has the objects, and fetches those for the request that wants them.
     pub(crate) const EARLY_LISTINGS: Self = Self("early");
+    /// Relays any request for a repository on behalf of a member that has found no disk space for it.
+    pub(crate) const RELAYS: Self = Self("relays");
     /// Its application has taken it out of hosting. This changes while the node runs.
     pub(crate) const NO_ACTORS: Self = Self("no-actors");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
@@ -68,6 +70,7 @@ impl Capability<'static> {
         Self::HOSTING,
         Self::DENY_NAMES,
         Self::EARLY_LISTINGS,
+        Self::RELAYS,
     ];
     /// Those of release 0.4.0.
     pub(super) const V0_4: &[Self] = &[

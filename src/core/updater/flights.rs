@@ -211,6 +211,12 @@ impl<W> Flights<W> {
         self.flights.get(key).map_or(&[], |flight| &flight.waiters)
     }
 
+    /// Removes the callers that wait for `key` and match. The flight continues.
+    pub(crate) fn take_waiters(&mut self, key: &Key, matches: impl Fn(&W) -> bool) -> Vec<W> {
+        let Some(flight) = self.flights.get_mut(key) else { return Vec::new() };
+        flight.waiters.extract_if(.., |waiter| matches(waiter)).collect()
+    }
+
     /// Records that a worker took the job. `None` if another copy of it ran already.
     pub(crate) fn start_next(&mut self, key: &Key) -> Option<(Work, UpdateReason)> {
         let flight = self.flights.get_mut(key).filter(|flight| !flight.running)?;

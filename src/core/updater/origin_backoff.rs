@@ -8,6 +8,7 @@
 //! | any other failed update | the same kind of update of the key | an exponential backoff |
 //! | a refused HEAD request | HEAD requests for the key | the negative TTL |
 //! | a refresh that did not bring a wanted part | refreshes for that part | the negative TTL |
+//! | a recheck of such an absence in a repository | the next recheck for the key | a second; the negative TTL after a denial |
 //! | an inconclusive or negative probe | probes of the key | an hour |
 //! | three failed probes in a row | probes of the origin | a minute |
 //!
@@ -41,6 +42,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 const HISTORY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Without this pause, the same unconfirmed keys would fill every round of eviction.
 const UNCONFIRMED_TTL: Duration = Duration::from_secs(3600);
+/// The time between two rechecks for one key.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Errors in a row that are attributed to the origin rather than to single keys.
 const ORIGIN_THRESHOLD: usize = 3;
 
@@ -60,6 +63,8 @@ pub(crate) enum Query {
     Relay,
     /// A fetch that no client waits for.
     Repair,
+    /// Another look for something that the origin has lacked.
+    Recheck,
     /// A refresh in search of this part or version.
     Part(String),
 }
@@ -109,6 +114,8 @@ pub(crate) struct OriginBackoff {
     rate_limits: TtlMap<Key, RateLimit>,
     /// When each suspension ends.
     suspended: TtlMap<(Key, Query), Duration>,
+    /// When the latest recheck for each key starts.
+    rechecks: TtlMap<Key, Duration>,
     origins: TtlMap<String, OriginErrors>,
 }
 
@@ -118,6 +125,7 @@ impl Default for OriginBackoff {
             failures: TtlMap::new(KEYS_MAX),
             rate_limits: TtlMap::new(KEYS_MAX),
             suspended: TtlMap::new(KEYS_MAX),
+            rechecks: TtlMap::new(KEYS_MAX),
             origins: TtlMap::new(ORIGINS_MAX),
         }
     }
@@ -232,7 +240,7 @@ impl OriginBackoff {
     /// Forgets the failures of `key`. A rate limit stays, because only the origin can lift it.
     pub(crate) fn reset(&mut self, key: &Key) {
         self.failures.remove(key);
-        for query in [Query::Head, Query::Relay, Query::Repair] {
+        for query in [Query::Head, Query::Relay, Query::Repair, Query::Recheck] {
             self.suspended.remove(&(key.clone(), query));
         }
     }
@@ -255,6 +263,18 @@ impl OriginBackoff {
     /// Returns when the suspension of `query` about `key` ends, if there is one.
     pub(crate) fn suspended_until(&self, now: Duration, key: &Key, query: Query) -> Option<Duration> {
         self.suspended.get(&(key.clone(), query), now).copied()
+    }
+
+    /// Returns when the recheck for a request that arrives `now` starts. It never shares one that has started, which may have
+    /// missed its client's push.
+    pub(crate) fn schedule_recheck(&mut self, now: Duration, key: &Key) -> Duration {
+        let due = match self.rechecks.get(key, now) {
+            Some(latest) if *latest > now => *latest,
+            Some(latest) => (*latest + RECHECK_INTERVAL).max(now),
+            None => now,
+        };
+        self.rechecks.insert(key.clone(), due, now, due - now + RECHECK_INTERVAL);
+        due
     }
 
     /// Returns whether a HEAD request for `key` may go to the origin.

@@ -39,6 +39,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 #[serde(default)]
 pub(crate) struct PendingFetch {
     pub(crate) scopes: BTreeSet<Scope>,
+    /// What has probably changed although no client has listed it. The origin is listed for this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unlisted: Option<Scope>,
     pub(crate) parts: BTreeSet<String>,
     /// The parts that clients have fetched, by the reference that the origin had at each.
     pub(crate) tips: BTreeMap<String, String>,
@@ -53,6 +56,7 @@ impl PendingFetch {
         let mut fetch = Self { had_copy, forget, ..Self::default() };
         fetch.merge(&Self {
             scopes: unstored.scope.into_iter().collect(),
+            unlisted: unstored.unlisted,
             parts: unstored.parts.into_iter().collect(),
             // The first is from the latest listing.
             tips: unstored.tips.into_iter().rev().collect(),
@@ -65,6 +69,9 @@ impl PendingFetch {
     fn merge(&mut self, later: &Self) {
         self.had_copy = later.had_copy;
         self.scopes.extend(later.scopes.iter().cloned());
+        if let Some(unlisted) = &later.unlisted {
+            self.unlisted = Some(union(self.unlisted.iter().chain([unlisted])));
+        }
         for part in &later.parts {
             if self.parts.len() < PARTS_MAX {
                 self.parts.insert(part.clone());
@@ -79,11 +86,15 @@ impl PendingFetch {
         }
         let prefixes: usize = self.scopes.iter().map(|scope| scope.prefixes().count()).sum();
         if self.scopes.len() > SCOPES_MAX || prefixes > PREFIXES_MAX || self.scopes.contains(&Scope::all()) {
-            let union: Scope = self.scopes.iter().flat_map(Scope::prefixes).collect();
-            let is_small = union.prefixes().count() <= PREFIXES_MAX;
-            self.scopes = BTreeSet::from([if is_small { union } else { Scope::all() }]);
+            self.scopes = BTreeSet::from([union(&self.scopes)]);
         }
     }
+}
+
+/// Returns a scope of bounded size that covers all `scopes`.
+fn union<'a>(scopes: impl IntoIterator<Item = &'a Scope>) -> Scope {
+    let union: Scope = scopes.into_iter().flat_map(Scope::prefixes).collect();
+    if union.prefixes().count() <= PREFIXES_MAX { union } else { Scope::all() }
 }
 
 #[derive(Debug)]
@@ -287,6 +298,19 @@ mod tests {
         pending.begin_transfer(&key());
         pending.end_transfer(99 * SECOND, &key());
         assert_eq!(pending.next_due(), Some(DELAY_MAX));
+    }
+
+    #[test]
+    fn a_burst_of_fetches_by_id_shares_one_listing() {
+        let unlisted = Some(Scope::from_iter(["refs/heads/"]));
+        let by_id = PendingFetch { unlisted, ..PendingFetch::default() };
+        let mut pending = PendingFetches::default();
+        for _ in 0..8 {
+            pending.add(Duration::ZERO, &key(), &by_id);
+        }
+        assert_eq!(pending.start(SECOND, 9), [Due { key: key(), fetch: by_id, is_retry: false }]);
+        pending.finish(SECOND, &key(), Attempted::Fetched, 0.0);
+        assert_eq!(pending.len(), 0);
     }
 
     #[test]

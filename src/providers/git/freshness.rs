@@ -6,7 +6,10 @@ use http::{Method, request::Parts};
 
 use super::{
     path::{self, GitRequest},
-    protocol::packets::{Command, speaks_version_2},
+    protocol::{
+        fetch::checked_scope,
+        packets::{Command, speaks_version_2},
+    },
 };
 use crate::{
     key::Key,
@@ -27,9 +30,10 @@ pub(super) struct FreshnessPolicy {
 
 impl FreshnessPolicy {
     pub(super) fn of(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
+        let is_command = request.method == Method::POST && is_upload_pack(request);
         // A fetch that is too long to keep cannot be repeated after a miss, so the mirror has to be current for it.
-        let is_long = body.is_empty() && request.method == Method::POST && is_upload_pack(request);
-        if is_listing(request, body) || is_long { self.of_references(key) } else { Freshness::Any }
+        let is_checked_fetch = is_command && (body.is_empty() || checked_scope(request, body).is_some());
+        if is_checked_fetch || is_listing(request, body) { self.of_references(key) } else { Freshness::Any }
     }
 
     pub(super) fn of_references(&self, key: &Key) -> Freshness {
@@ -90,6 +94,7 @@ mod tests {
             ("x", 2, None, None),
             ("a/b", 2, Some("000cagent=x\n0014command=ls-refs\n0000"), Some(3)),
             ("x", 2, Some("0011command=fetch0001"), None),
+            ("x", 2, Some("0011command=fetch00010010deepen-not a"), Some(0)),
             ("x", 2, Some("0000"), None),
             ("x", 2, Some(""), Some(0)),
             ("x", 0, Some(""), Some(0)),

@@ -24,6 +24,7 @@ use super::{
     mirror::maintenance::Cause,
     origin::template::Scheme,
     path::{self, GitRequest},
+    process::progress::counting_cpu_time,
     push::{PushPolicy, Write},
     repository::{Repository, refusal},
     resource::{Caller, Resource},
@@ -153,8 +154,8 @@ impl Provider for Git {
         context.note_validates();
         let resource = self.resource(key);
         let changed = match context.peers() {
-            [] => resource.fetch(&context).await?,
-            _ => copy_from_peers(resource.as_ref(), &context).await?,
+            [] => counting_cpu_time(&context, resource.fetch(&context)).await?,
+            _ => counting_cpu_time(&context, copy_from_peers(resource.as_ref(), &context)).await?,
         };
         self.mirrors.store.touch(key).await;
         resource.updated();

@@ -13,7 +13,7 @@ use super::{
     origin::template::{Remote, Scheme, url_encoded},
     path::{self, GitRequest},
     protocol::{
-        fetch::FetchRequest,
+        fetch::{Deepening, FetchRequest},
         object::ObjectId,
         packets::{speaks_version_2, wants_in},
     },
@@ -28,8 +28,9 @@ use super::{
 use crate::{
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle, ServeError,
-        Unchecked, UpdateContext, UpdateError, UpdateReason, VERSION, Validation, full, tier::OriginCall,
+        AtLeast, Body, CHECKED, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle,
+        ServeError, Unchecked, UpdateContext, UpdateError, UpdateReason, VALIDATION, VERSION, Validation, full,
+        tier::OriginCall,
     },
     providers::{
         key_store::KEY_FILE,
@@ -129,12 +130,14 @@ impl Resource for Repository<'_> {
             Caller::Peer => None,
         };
         let whole = sent.is_ok().then_some(&bytes[..]);
-        let response = match early {
+        let mut response = match early {
             Some(response) => response,
             None => self.respond(caller, &head, whole, sent.map_or_else(|long| long, full)).await?,
         };
         if let Some(missing) = response.headers().get(SECOND_OPINION).and_then(|id| ObjectId::parse(id.as_bytes())) {
             git.mirrors.findings.note_wants(key, missing, wants_in(&head, &bytes));
+        } else if caller == Caller::Client && self.may_deepen_too_little(&head, &bytes).await {
+            response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
         }
         Ok(response)
     }
@@ -162,6 +165,18 @@ impl Resource for Repository<'_> {
 }
 
 impl Repository<'_> {
+    /// Returns whether the origin might deepen a shallow commit that the mirror skips. A check of all references settles that.
+    async fn may_deepen_too_little(&self, head: &Parts, body: &[u8]) -> bool {
+        if head.headers.get(VALIDATION).is_some_and(|state| state == CHECKED) {
+            return false;
+        }
+        match FetchRequest::read(head, body).and_then(|fetch| fetch.deepening()) {
+            Some(Deepening::Relative(commits)) => !self.git.mirrors.reaches(self.key, &commits).await.unwrap_or(false),
+            Some(Deepening::Complete(commits)) => !self.git.mirrors.lacking(self.key, commits).await.is_empty(),
+            None => false,
+        }
+    }
+
     /// `whole` is the content of `body`, unless that is long.
     async fn respond(
         &self,

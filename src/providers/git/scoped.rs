@@ -3,15 +3,19 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
 
 use super::{
     freshness::is_upload_pack,
     mirror::{commit::Dating, maintenance::Cause},
+    origin::template::Remote,
     path::{self, GitRequest},
+    process::progress::counting_cpu_time,
     protocol::{
+        capabilities::Protocol,
         coverage,
-        fetch::FetchRequest,
+        fetch::{FetchRequest, checked_scope},
         ls_refs,
         object::ObjectId,
         packets::{Command, wants_in},
@@ -27,6 +31,10 @@ use crate::{
     providers::{key_store::KEY_FILE, parts::plain},
 };
 
+/// How long a filtered fetch waits for a download into the mirror. Most pushes arrive within this time. The relay would send all
+/// commits and trees again, but none of the large files of a push.
+const RELAY_DELAY: Duration = Duration::from_secs(1);
+
 #[async_trait]
 impl Scoped for Git {
     fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope {
@@ -35,10 +43,11 @@ impl Scoped for Git {
             _ if path::classify(&request.method, request.uri.path(), request.uri.query()) == GitRequest::Bundle => {
                 coverage::initial()
             }
-            _ => Command::read(request, body)
-                .filter(|_| request.method == Method::POST)
-                .as_ref()
-                .map_or_else(Scope::all, ls_refs::scope),
+            _ if request.method != Method::POST => Scope::all(),
+            _ => match Command::read(request, body) {
+                Some(command) if command.name == "ls-refs" => ls_refs::scope(&command),
+                _ => checked_scope(request, body).unwrap_or_else(Scope::all),
+            },
         }
     }
 
@@ -57,7 +66,7 @@ impl Scoped for Git {
         let sync = |remote| async move {
             Ok(mirrors.sync(key, &remote, scope, mirrors.findings.latest(key, scope), dating, context).await?)
         };
-        self.finish(key, self.origin.run(key, true, sync).await?, context).await
+        self.update_with(key, context, Box::pin(self.origin.run(key, true, sync))).await
     }
 
     /// With a maximum age, a client that requires a commit relies on the full update to move the branches too.
@@ -68,11 +77,45 @@ impl Scoped for Git {
     async fn fetch_part(&self, key: &Key, part: &str, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
         let fetch =
             |remote| async move { self.mirrors.update_hidden_refs(key, &remote, &[part.to_owned()], context).await };
-        self.finish(key, self.origin.run(key, true, fetch).await?, context).await
+        self.update_with(key, context, Box::pin(self.origin.run(key, true, fetch))).await
     }
 
     fn is_listing(&self, request: &Parts, body: &[u8]) -> bool {
         self.browser.route(request).is_none() && listed::Listing::read(request, body).is_some()
+    }
+
+    fn deepens(&self, request: &Parts, body: &[u8]) -> bool {
+        is_upload_pack(request) && FetchRequest::read(request, body).is_some_and(|fetch| fetch.deepening().is_some())
+    }
+
+    fn main_names(&self) -> Option<Scope> {
+        Some(coverage::initial())
+    }
+
+    fn rechecks_absence(&self, key: &Key) -> bool {
+        self.freshness.max_age(key).is_zero() && !self.origin.was_denied(key)
+    }
+
+    async fn probe_absent(&self, key: &Key) -> Result<(), UpdateError> {
+        let probe = |remote: Remote| async move {
+            if remote.scheme.is_http() {
+                self.origin.capabilities(&remote, Protocol::V2).await.map(drop)
+            } else {
+                self.mirrors.has_head(key, &remote).await.map(drop)
+            }
+        };
+        self.origin.run(key, false, probe).await
+    }
+
+    fn can_relay(&self, key: &Key, request: &Parts) -> bool {
+        let is_relayed = match self.browser.route(request) {
+            Some(route) => route.is_ok_and(|route| route.reads_one_tree()),
+            None => matches!(
+                path::classify(&request.method, request.uri.path(), request.uri.query()),
+                GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Batch
+            ),
+        };
+        is_relayed && self.has_http_origin(key)
     }
 
     async fn early_listing(&self, key: &Key, scope: &Scope) -> EarlyListing {
@@ -86,7 +129,7 @@ impl Scoped for Git {
         }
         // A small mirror is ready before the snapshot of a directory or an archive would be.
         let is_small = self.browser.route(request).is_none_or(|route| route.is_ok_and(|route| route.is_raw()));
-        is_small && self.origin.origins.remote(key).is_ok_and(|remote| remote.scheme.is_http())
+        is_small && self.has_http_origin(key)
     }
 
     async fn miss(&self, key: &Key, request: &Parts, body: &[u8]) -> Option<Miss> {
@@ -99,7 +142,13 @@ impl Scoped for Git {
         }
         let lacking = self.mirrors.lacking(key, wants).await;
         let is_listed = self.mirrors.are_listed(key, &lacking);
-        Some(Miss { parts: lacking.iter().map(ObjectId::to_string).collect(), is_listed })
+        let is_filtered = || FetchRequest::read(request, body).is_some_and(|fetch| fetch.is_filtered());
+        let relay_delay = if is_listed && !lacking.is_empty() && is_filtered() && self.has_http_origin(key) {
+            RELAY_DELAY.saturating_sub(self.mirrors.download_age(key, &lacking))
+        } else {
+            Duration::ZERO
+        };
+        Some(Miss { parts: lacking.iter().map(ObjectId::to_string).collect(), is_listed, relay_delay })
     }
 
     async fn fetch_wants(
@@ -110,7 +159,7 @@ impl Scoped for Git {
     ) -> Result<DataVersion, UpdateError> {
         let dating = self.dating(key);
         let fetch = |remote| async move { self.mirrors.fetch_wants(key, &remote, wants, dating, context).await };
-        self.finish(key, self.origin.run(key, true, fetch).await?, context).await
+        self.update_with(key, context, Box::pin(self.origin.run(key, true, fetch))).await
     }
 
     async fn lacking(&self, key: &Key, parts: &[String]) -> Vec<String> {
@@ -144,7 +193,18 @@ impl Git {
         if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal }
     }
 
-    async fn finish(&self, key: &Key, changed: bool, context: &UpdateContext) -> Result<DataVersion, UpdateError> {
+    fn has_http_origin(&self, key: &Key) -> bool {
+        self.origin.origins.remote(key).is_ok_and(|remote| remote.scheme.is_http())
+    }
+
+    /// Runs `update`, which returns whether the mirror has changed.
+    async fn update_with(
+        &self,
+        key: &Key,
+        context: &UpdateContext,
+        update: BoxFuture<'_, Result<bool, UpdateError>>,
+    ) -> Result<DataVersion, UpdateError> {
+        let changed = counting_cpu_time(context, update).await?;
         context.report_changed(changed);
         if changed {
             self.mirrors.store.touch(key).await;

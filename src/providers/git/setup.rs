@@ -136,6 +136,7 @@ impl Git {
             upstreams: Arc::default(),
             has_ls_refs: TtlMap::new(ORIGINS_MAX).into(),
             hidden_causes: TtlMap::new(ORIGINS_MAX).into(),
+            denials: TtlMap::new(ORIGINS_MAX).into(),
         });
         let lfs = LfsObjects::new(origin.clone(), store.clone());
         let stop = CancellationToken::new();

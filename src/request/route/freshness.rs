@@ -14,7 +14,8 @@ use crate::{
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{
-        AT_LEAST, Body, DataVersion, FRESH, LISTED, REVOKED, Scope, VALIDATION, header_names::MAX_AGE, tier::report_age,
+        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, REVOKED, Scope, VALIDATION, header_names::MAX_AGE,
+        tier::report_age,
     },
     request::{
         loop_check,
@@ -56,7 +57,7 @@ impl Router {
             stale_warning::record(&self.shared, &self.key, outcome);
         }
         // The header tells the holder not to validate again.
-        self.parts.headers.insert(VALIDATION, HeaderValue::from_static("done"));
+        self.parts.headers.insert(VALIDATION, HeaderValue::from_static(CHECKED));
         self.selection.requirement = self.policy.requirement();
         self.validated_age = match &validated {
             Ok(Some((_, Validated::Fresh { age_ms, .. } | Validated::Listed { age_ms, .. }))) => {
@@ -120,7 +121,7 @@ impl Router {
     }
 
     /// Lets the holders be tried again after a check of the origin, if none has the references that the request reads. Only a check
-    /// completes a partial mirror, and a maximum age would postpone it. Returns whether there is such a retry.
+    /// completes a partial mirror, or shows that the origin lacks a client's shallow commits too. Returns whether there is such a retry.
     pub(super) fn retry_with_check(&mut self) -> bool {
         let Some((scoped, body)) = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept()) else {
             return false;
@@ -128,13 +129,19 @@ impl Router {
         let serve_stale = match self.policy.max_age {
             Some((Duration::ZERO, _)) => return false,
             Some((_, serve_stale)) => serve_stale,
-            None if scoped.is_listing(&self.parts, body) => ServeStale::IfCheckFails,
+            None if scoped.is_listing(&self.parts, body) || scoped.deepens(&self.parts, body) => {
+                ServeStale::IfCheckFails
+            }
             None => return false,
         };
         let has_failed = matches!(self.validation, ValidationState::Stale(_));
         let is_resumed = matches!(self.selection.requirement, Requirement::SameBytes(_));
         if !self.selection.lacks_unnamed() || has_failed || is_resumed || !self.selection.start_fetch() {
             return false;
+        }
+        if scoped.deepens(&self.parts, body) {
+            // It looks complete, so it must not replace an error.
+            self.selection.take_fallback();
         }
         self.policy.max_age = Some((Duration::ZERO, serve_stale));
         self.reset_attempts();
@@ -157,7 +164,9 @@ impl Router {
     /// Lets holders that lacked the validated data be tried again after a round without a response. The validator may have died,
     /// and then one of them takes over.
     pub(super) fn discard_validation(&mut self) -> Result<(), RouteError> {
-        if self.validation == ValidationState::Mismatched {
+        // A validator that only lacks the wants of a fetch gets them next.
+        let is_validator_alive = self.selection.fallback().is_some_and(|(node, _)| Some(node) == self.validator());
+        if self.validation == ValidationState::Mismatched && !(is_validator_alive && self.lacks_wants()) {
             self.restarts += 1;
             if self.restarts > RESTARTS_MAX {
                 return Err(self.exhausted());
@@ -166,6 +175,14 @@ impl Router {
             self.reset_attempts();
         }
         Ok(())
+    }
+
+    /// Returns the node whose data the response must have, if there is one.
+    pub(super) fn validator(&self) -> Option<&NodeName> {
+        match &self.selection.requirement {
+            Requirement::Validated { node, .. } => Some(node),
+            _ => None,
+        }
     }
 
     /// Reports the validation in a header of `response`, and returns whether the response is stale.

@@ -11,7 +11,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
-use super::state::{Router, Waiting};
+use super::state::{Router, Waiting, WithoutSpace};
 use crate::{
     core::{
         registry::HolderState,
@@ -129,9 +129,14 @@ impl Router {
         let key = self.key.clone();
         let mut dependents = Dependents::of_task(&self.shared.lookup);
         let is_probe = self.parts.extensions.get::<OriginProbe>().is_some();
+        if self.without_space == WithoutSpace::Undecided && pass_through::prefers_relay(&self.shared, &key, &self.parts)
+        {
+            self.without_space = WithoutSpace::Relays;
+        }
         loop {
             let consumer = consumer_of(&self.parts);
-            let can_bypass = pass_through::is_possible(&self.shared, &key, &self.parts);
+            let can_bypass = self.without_space == WithoutSpace::Relays
+                || pass_through::is_possible(&self.shared, &key, &self.parts);
             let is_sparse = is_sparse_read(&self.parts.headers) && !is_prefetch(&self.parts.headers);
             let demand = Demand { consumer, can_bypass, is_sparse, dependents: self.check_cycle(&mut dependents)? };
             let interest = Interest { demand, readable: readable.clone() };
@@ -213,8 +218,12 @@ impl Router {
         };
         self.end_long_wait();
         match &fetched {
-            Ok(_) => {
+            Ok(renewed) => {
                 self.reset_attempts();
+                if matches!(renewed, Renewed::At(_)) && self.lacks_wants() {
+                    // Git's refusal is no longer true.
+                    self.selection.take_fallback();
+                }
             }
             // The fallback would say that the origin lacks it.
             Err(_) if self.parts.headers.contains_key(AT_LEAST) || self.lacks_wants() => {

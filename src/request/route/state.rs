@@ -45,6 +45,7 @@ pub(in crate::request) struct Router {
     pub(super) local_attempt: Option<BoxFuture<'static, Ended>>,
     /// Lets the request wait for as long as a fetch makes progress.
     pub(super) long_wait: Option<Permit<Key>>,
+    pub(super) without_space: WithoutSpace,
     /// The progress of each attempt.
     pub(super) heartbeats: Vec<Heartbeat>,
 }
@@ -59,6 +60,16 @@ pub(super) enum ValidationState {
     Stale(StaleReason),
     /// No holder could be asked. The one that receives the request, perhaps through a relay, validates it.
     Delegated,
+}
+
+/// What a request for a repository does if the fetch of its key lacks disk space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WithoutSpace {
+    /// It has not needed such a fetch.
+    Undecided,
+    Relays,
+    /// It waits for an eviction.
+    Waits,
 }
 
 /// A request that waits for its key to be fetched.
@@ -115,6 +126,7 @@ impl Router {
             restarts: 0,
             local_attempt: None,
             long_wait: None,
+            without_space: WithoutSpace::Undecided,
             heartbeats: Vec::new(),
             shared,
             key,

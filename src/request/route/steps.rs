@@ -9,7 +9,7 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use http::Response;
 
-use super::state::{Ended, Router, Served};
+use super::state::{Ended, Router, Served, WithoutSpace};
 use crate::{
     core::{
         registry::HolderState,
@@ -28,7 +28,7 @@ use crate::{
         stall_probe::StallProbe,
         zone_reads,
     },
-    route_error::RouteError,
+    route_error::{FailureKind, RouteError},
     runtime::Shared,
 };
 
@@ -69,15 +69,24 @@ impl Router {
     pub(in crate::request) fn run(mut self) -> BoxFuture<'static, Result<Response<Body>, RouteError>> {
         self.shared.routing.retry_budget.deposit();
         Box::pin(async move {
-            let ((node, mut response), is_fallback) = match self.find_response().await {
-                Ok(served) => (served, false),
-                Err(error) => match self.selection.take_fallback() {
-                    Some(served) => (served, true),
-                    None => {
-                        let Some(body) = self.body.take() else { return Err(error) };
-                        return Box::pin(pass_through::after(error, &self.shared, &self.key, self.parts, body)).await;
-                    }
-                },
+            let ((node, mut response), is_fallback) = loop {
+                let error = match self.find_response().await {
+                    Ok(served) => break (served, false),
+                    Err(error) => error,
+                };
+                if let Some(served) = self.selection.take_fallback() {
+                    break (served, true);
+                }
+                let passed = pass_through::after(&error, &self.shared, &self.key, self.parts.clone(), &mut self.body);
+                if let Some(response) = Box::pin(passed).await? {
+                    return Ok(response);
+                }
+                let lacks_space = matches!(error.kind(), FailureKind::NoRoom | FailureKind::NodeFull);
+                if !lacks_space || self.without_space != WithoutSpace::Relays {
+                    return Err(error);
+                }
+                // The origin cannot answer this request after all.
+                self.without_space = WithoutSpace::Waits;
             };
             let is_incomplete = response.headers_mut().remove(SECOND_OPINION).is_some();
             let is_stale = self.mark_validation(&node, &mut response)?;

@@ -1,6 +1,6 @@
 //! Sends a fetch that no holder of a repository can serve to the one that has listed it, or else to the first. That node gets what it wants from the origin.
 
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, Response};
 use tokio::time::timeout_at;
 
 use super::state::{Router, Served};
@@ -8,10 +8,18 @@ use crate::{
     core::{membership::Capability, router::Verdict},
     key::NodeName,
     net::wire::Rejection,
-    provider::{AT_LEAST, LISTED, Scope, VALIDATION},
+    provider::{AT_LEAST, Body, LISTED, Scope, VALIDATION},
     request::{loop_check, partial::ask_part, stall_probe::until_lost},
     route_error::{Attempt, AttemptError, RouteError},
 };
+
+/// Which objects a holder may get from the origin for a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wants {
+    /// Only tips that it has listed.
+    Listed,
+    Any,
+}
 
 impl Router {
     /// Returns `None` if the holder has to search the origin instead.
@@ -28,38 +36,55 @@ impl Router {
             return Ok(None);
         }
         loop_check::check(&shared, &self.key, &self.parts, || holders.clone()).await?;
-        let reachable = Vec::from_iter(holders.into_iter().filter(|node| !self.attempts.unanswered().contains(node)));
+        let mut reachable =
+            Vec::from_iter(holders.into_iter().filter(|node| !self.attempts.unanswered().contains(node)));
+        // Another holder may be behind on the references that the fetch names.
+        reachable.retain(|node| self.validator().is_none_or(|validator| validator == node));
         // What the origin has listed is no new key, so it costs the client's quota nothing.
         for node in &reachable {
-            if let Some(served) = self.ask_holder(node, LISTED).await? {
-                return Ok(Some(served));
+            let served = self.ask_holder(node, Wants::Listed).await?;
+            if served.is_some() || !self.lacks_wants() {
+                return Ok(served);
             }
         }
         self.charge_client()?;
         let Some(node) = reachable.first() else { return Ok(None) };
-        self.ask_holder(node, "done").await
+        self.ask_holder(node, Wants::Any).await
     }
 
-    async fn ask_holder(&mut self, node: &NodeName, validation: &'static str) -> Result<Option<Served>, RouteError> {
+    async fn ask_holder(&mut self, node: &NodeName, wants: Wants) -> Result<Option<Served>, RouteError> {
         let Some(body) = self.body.kept() else { return Ok(None) };
         let mut request = Request::from_parts(self.parts.clone(), body.clone());
-        request.headers_mut().insert(VALIDATION, HeaderValue::from_static(validation));
+        if wants == Wants::Listed {
+            request.headers_mut().insert(VALIDATION, HeaderValue::from_static(LISTED));
+        }
         let asked = tokio::select! {
             biased;
             asked = timeout_at(self.deadline, Box::pin(ask_part(&self.shared, &self.key, node, &request))) => asked,
             () = until_lost(&self.shared, &self.key, node) => return Ok(None),
         };
         let error = match asked {
-            Ok(Ok(response)) if !matches!(self.classify(node, &response), Verdict::Missing(_)) => {
-                return Ok(Some((node.clone(), response)));
-            }
+            Ok(Ok(response)) => return Ok(self.judge_wants(node, response)),
             Ok(Err(Some(Rejection::Failed(reason)))) => {
                 self.error(vec![Attempt::new(node.clone(), AttemptError::FetchFailed(reason))])
             }
-            Ok(_) => return Ok(None),
+            Ok(Err(_)) => return Ok(None),
             Err(_) => self.still_fetching(),
         };
         self.selection.take_fallback();
         Err(error)
+    }
+
+    fn judge_wants(&mut self, node: &NodeName, response: Response<Body>) -> Option<Served> {
+        match self.classify(node, &response) {
+            Verdict::Missing(Some(_)) => None,
+            // The holder has the wants now, and lacks something else.
+            verdict @ Verdict::Missing(None) => {
+                self.selection.take_fallback();
+                self.selection.offer(verdict, None, (node.clone(), response));
+                None
+            }
+            _ => Some((node.clone(), response)),
+        }
     }
 }

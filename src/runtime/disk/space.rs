@@ -118,7 +118,7 @@ impl Space {
 
     /// Records that `key` was found or updated.
     pub(crate) async fn stored(&self, key: &Key) {
-        self.refused().remove(key);
+        self.forget_refusal(key);
         self.forget_oversize(key);
         if self.limit().is_some() {
             let bytes = on_disk(self.content_bytes(key).await.unwrap_or(0));
@@ -151,6 +151,11 @@ impl Space {
     /// Records that `key` did not fit.
     pub(crate) fn refuse(&self, key: &Key, need: Need) {
         self.refused().insert(key.clone(), need, self.context.uptime(), REFUSED_TTL);
+    }
+
+    /// Records that an update of `key` has found space.
+    pub(crate) fn forget_refusal(&self, key: &Key) {
+        self.refused().remove(key);
     }
 
     /// Returns whether `key` recently did not fit.

@@ -34,6 +34,8 @@ pub(crate) enum Request {
     Lend { key: Key },
     /// That wait has ended. `reply` is dropped when the update may continue.
     Reclaim { key: Key, reply: oneshot::Sender<()> },
+    /// The running update of this repository lacks space. The callers that can read from the origin stop waiting for it.
+    LacksSpace { key: Key },
     /// Asks for the queued and the running work.
     Queues(oneshot::Sender<Queues>),
 }
@@ -184,6 +186,11 @@ impl Mailbox<Request> {
     /// Reports a new pin of a key or pattern, which ends the backoff of the matching keys.
     pub(crate) fn pinned(&self, pin: Key) {
         let _ = self.send(Request::Pinned(pin));
+    }
+
+    /// Reports that the running update of a repository lacks space.
+    pub(crate) fn lacks_space(&self, key: Key) {
+        let _ = self.send(Request::LacksSpace { key });
     }
 
     /// Returns the queued and the running work.

@@ -80,6 +80,7 @@ impl State {
             cancel,
             slot: Slot::Held,
             pinned: false,
+            lacks_space: false,
             dependents,
             needs_copy: task.needs_copy.clone(),
         };

@@ -65,6 +65,8 @@ pub(super) struct Running {
     pub(super) slot: Slot,
     /// Whether the key was pinned after the job started. A failure may then be outdated.
     pub(super) pinned: bool,
+    /// Whether it has run out of space, so that no caller waits for it that can read from the origin.
+    pub(super) lacks_space: bool,
     /// Its own key, and those whose updates wait for it.
     pub(super) dependents: watch::Sender<BTreeSet<Key>>,
     /// Shared with the job.

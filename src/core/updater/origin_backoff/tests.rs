@@ -111,3 +111,12 @@ fn the_number_of_failures_is_bounded() {
     }
     assert_eq!(backoff.failed_keys().count(), KEYS_MAX);
 }
+
+#[test]
+fn rechecks_of_one_key_are_a_second_apart_and_requests_in_between_share_the_next() {
+    let mut backoff = OriginBackoff::default();
+    let due = [0, 1, 900, 1_000, 1_500, 5_000]
+        .map(|ms| (backoff.schedule_recheck(NOW + Duration::from_millis(ms), &key(0)) - NOW).as_millis());
+    assert_eq!(due, [0, 1_000, 1_000, 2_000, 2_000, 5_000]);
+    assert_eq!(backoff.schedule_recheck(NOW + 5 * SECOND, &key(1)), NOW + 5 * SECOND);
+}

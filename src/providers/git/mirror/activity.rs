@@ -4,14 +4,15 @@
 //! each listing of the origin has a [`Turn`], which learns what later listings have covered.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
-use tokio::sync::RwLock;
+use tokio::{sync::RwLock, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
@@ -23,6 +24,9 @@ use crate::{
         plan::Overtaken,
     },
 };
+
+/// How many sets of awaited tips a mirror remembers. Forgetting one costs a fetch another wait.
+const AWAITED_MAX: usize = 32;
 
 /// The mirrors that are in use.
 #[derive(Default)]
@@ -39,8 +43,16 @@ pub(super) struct Activity {
     replaced: Mutex<CancellationToken>,
     started: AtomicU64,
     turns: Mutex<Vec<Weak<Turn>>>,
-    /// Each token is cancelled when its download ends.
-    downloads: Mutex<Vec<(NewTips, CancellationToken)>>,
+    downloads: Mutex<Vec<Download>>,
+    /// The tips that recent filtered fetches have waited for, and when their download first began.
+    awaited: Mutex<VecDeque<(BTreeSet<ObjectId>, Instant)>>,
+}
+
+struct Download {
+    tips: NewTips,
+    began: Instant,
+    /// Is cancelled when it ends.
+    done: CancellationToken,
 }
 
 /// The position of a listing among all others of its mirror.
@@ -98,19 +110,35 @@ impl Activity {
         likeness: Likeness,
     ) -> Result<DropGuard, Vec<CancellationToken>> {
         let mut downloads = lock(&self.downloads);
-        downloads.retain(|(_, done)| !done.is_cancelled());
-        let alike = downloads.iter().filter(|(running, _)| running.is_worth_joining(step, needed, likeness));
-        let alike = Vec::from_iter(alike.map(|(_, done)| done.clone()));
+        downloads.retain(|download| !download.done.is_cancelled());
+        let alike = downloads.iter().filter(|running| running.tips.is_worth_joining(step, needed, likeness));
+        let alike = Vec::from_iter(alike.map(|running| running.done.clone()));
         if !alike.is_empty() {
             return Err(alike);
         }
         let done = CancellationToken::new();
-        downloads.push((step.clone(), done.clone()));
+        downloads.push(Download { tips: step.clone(), began: Instant::now(), done: done.clone() });
         Ok(done.drop_guard())
     }
 
     pub(super) fn is_downloading(&self, id: &ObjectId) -> bool {
-        lock(&self.downloads).iter().any(|(running, done)| !done.is_cancelled() && running.contains(id))
+        lock(&self.downloads).iter().any(|download| !download.done.is_cancelled() && download.tips.contains(id))
+    }
+
+    /// Returns the time since a download of any of `ids` first began. If none has, it counts as beginning now.
+    pub(super) fn download_age(&self, ids: &BTreeSet<ObjectId>) -> Duration {
+        let mut awaited = lock(&self.awaited);
+        if let Some((_, began)) = awaited.iter().find(|(earlier, _)| !earlier.is_disjoint(ids)) {
+            return began.elapsed();
+        }
+        let downloads = lock(&self.downloads);
+        let has_some = |download: &&Download| ids.iter().any(|id| download.tips.contains(id));
+        let began = downloads.iter().find(has_some).map_or_else(Instant::now, |download| download.began);
+        if awaited.len() == AWAITED_MAX {
+            awaited.pop_front();
+        }
+        awaited.push_back((ids.clone(), began));
+        began.elapsed()
     }
 }
 

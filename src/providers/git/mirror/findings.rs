@@ -54,6 +54,11 @@ impl Listing {
         Self { turn, references, upstream: OriginCall::upstream_age(), new_tips: Arc::default() }
     }
 
+    /// Returns whether an upstream tier has listed its mirror without the origin. That may be older than this mirror.
+    pub(super) fn is_stale(&self) -> bool {
+        self.upstream.stale.is_some()
+    }
+
     pub(super) fn plan(&self, ours: &References, broken: &Broken) -> Plan {
         Plan::update(ours, &self.references, &self.turn.scope, &self.turn.overtaken(), broken)
     }
@@ -100,7 +105,8 @@ impl Findings {
         let mut weight = 0;
         for listing in listings {
             let is_superseded = |later: &Listing| {
-                let is_redundant = listing.turn.is_obsolete() || later.references == listing.references;
+                let is_same = later.references == listing.references && later.is_stale() == listing.is_stale();
+                let is_redundant = is_same || listing.is_stale() || listing.turn.is_obsolete();
                 later.turn.scope == listing.turn.scope && is_redundant
             };
             let fits = weight + listing.weight() <= memory::scaled(LISTINGS_BYTES_MAX) / KEY_SHARE;
@@ -126,6 +132,11 @@ impl Findings {
         self.recent(key).into_iter().find(|listing| listing.turn.scope == *scope)
     }
 
+    /// Like [`Self::latest`], without stale listings.
+    pub(super) fn latest_fresh(&self, key: &Key, scope: &Scope) -> Option<Listing> {
+        self.recent(key).into_iter().find(|listing| listing.turn.scope == *scope && !listing.is_stale())
+    }
+
     /// Returns the latest listing that covers `scope`, unless a mirror has come or gone since.
     pub(super) fn first_listing(&self, key: &Key, scope: &Scope) -> Option<References> {
         let covers = |listing: &Listing| scope.prefixes().all(|prefix| listing.turn.scope.covers(prefix.as_bytes()));
@@ -135,7 +146,7 @@ impl Findings {
     /// Returns the listings that the mirror has still to catch up with, the latest first.
     pub(super) fn open(&self, key: &Key) -> Vec<Listing> {
         let mut listings = self.recent(key);
-        listings.retain(|listing| !listing.turn.is_obsolete() && !listing.turn.is_replaced());
+        listings.retain(|listing| !listing.is_stale() && !listing.turn.is_obsolete() && !listing.turn.is_replaced());
         listings
     }
 

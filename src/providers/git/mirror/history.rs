@@ -50,6 +50,25 @@ impl Mirrors {
         Ok(tips.is_subset(from) || self.query(folder, &list, revisions(tips, from), priority).await?.is_empty())
     }
 
+    /// Returns whether the references of `key` reach all `commits`.
+    ///
+    /// # Errors
+    /// Also if the mirror lacks one of them.
+    pub(crate) async fn reaches(&self, key: &Key, commits: &BTreeSet<ObjectId>) -> Result<bool, UpdateError> {
+        let folder = self.store.key_dir(key);
+        let _permit = self.fetch_permits.acquire().await;
+        let _reading = self.readers.enter(&folder);
+        let tips = self.references(key).await?.ids();
+        self.is_reachable(&folder, commits, &tips, Priority::Normal).await
+    }
+
+    /// Returns whether a move from `old` to `new` keeps all history.
+    pub(super) async fn is_fast_forward(&self, key: &Key, old: ObjectId, new: ObjectId) -> Result<bool, UpdateError> {
+        let check =
+            async { self.is_reachable(&self.store.key_dir(key), &[old].into(), &[new].into(), Priority::Normal).await };
+        self.queries.verdict(Question::IsFastForward(old, new), check).await
+    }
+
     /// Returns the `--count` or the `--disk-usage` of the selected objects.
     pub(super) async fn measure(
         &self,

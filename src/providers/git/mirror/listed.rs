@@ -1,6 +1,6 @@
 //! Answers questions about what the origin has listed and the mirror has not committed yet.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{findings::Listing, store::Mirrors, sync::check_format};
 use crate::{
@@ -40,7 +40,7 @@ impl Mirrors {
 
     /// Only git can list an unborn HEAD.
     fn servable(&self, key: &Key, scope: &Scope) -> Option<Listing> {
-        self.findings.latest(key, scope).filter(|listing| listing.references.head.is_some())
+        self.findings.latest_fresh(key, scope).filter(|listing| listing.references.head.is_some())
     }
 
     /// Only git can list where a shallow history ends.
@@ -66,6 +66,16 @@ impl Mirrors {
     pub(crate) fn are_listed(&self, key: &Key, ids: &BTreeSet<ObjectId>) -> bool {
         let listings = self.findings.open(key);
         ids.iter().all(|id| listings.iter().any(|listing| listing.new_tips.contains(id)))
+    }
+
+    /// Returns whether the mirror or a recent listing has a reference at each of `ids`.
+    pub(crate) fn are_tips(&self, key: &Key, ids: &[ObjectId]) -> bool {
+        let ours = self.queries.references(key).map(|(_, ours)| ours);
+        let mut others = BTreeSet::from_iter(ids.iter().copied());
+        for references in self.findings.recent_references(key).iter().chain(&ours) {
+            others = references.without_tips(others);
+        }
+        others.is_empty()
     }
 
     /// Returns those of `wants` that are listed tips, and that git cannot serve yet.
@@ -94,6 +104,11 @@ impl Mirrors {
             }
         }
         ids
+    }
+
+    /// Returns the time since a download of any of these listed tips first began. If none has, it counts as beginning now.
+    pub(crate) fn download_age(&self, key: &Key, ids: &BTreeSet<ObjectId>) -> Duration {
+        self.activities.of(key).download_age(ids)
     }
 
     /// Returns the references that recent listings have at `ids`, and the mirror has not.

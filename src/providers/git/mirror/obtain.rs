@@ -150,7 +150,8 @@ impl Mirrors {
         Ok(Some(stored))
     }
 
-    async fn fetch_absent(
+    /// Fetches those of `step` that the mirror lacks. Returns `None` if the origin refuses an id.
+    pub(super) async fn fetch_absent(
         &self,
         key: &Key,
         transfer: &Transfer<'_>,

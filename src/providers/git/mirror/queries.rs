@@ -10,7 +10,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use crate::{
     key::Key,
     provider::{DataVersion, Description, ProviderError, UpdateError},
-    providers::git::protocol::references::References,
+    providers::git::protocol::{object::ObjectId, references::References},
     util::{memory, single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
@@ -38,12 +38,15 @@ pub(super) enum Presence {
     AbsentIn(DataVersion),
 }
 
-/// A check of the bundle with this name. Names and digests are hashes, so a result holds for any mirror and for ever.
+/// A question about history. It names only hashes, so its answer holds for any mirror and for ever.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Question {
+    /// Whether the bundle with this name has only the history of its references.
     IsExact(String),
-    /// From the references with this digest.
+    /// Whether the references with this digest reach the bundle with this name.
     IsReachable(String, [u8; 32]),
+    /// Whether the second object reaches the first.
+    IsFastForward(ObjectId, ObjectId),
 }
 
 /// A key, and when its mirror was last updated.

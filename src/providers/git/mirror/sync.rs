@@ -5,7 +5,7 @@
 //!     ^-------------------------- an id is refused
 //! ```
 //!
-//! The mirror gets exactly what was listed, and no lock is held during a download.
+//! The mirror gets exactly what was listed, and no lock is held during a download. A stale listing only [fast-forwards](super::fast_forward).
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -66,8 +66,10 @@ impl Mirrors {
         if let Ok(locked) = self.lock(key).await {
             let plan = listing.plan(&locked.ours, &Broken::new());
             if plan.is_empty() {
-                self.findings.set_skipped(key, &listing.turn, &plan);
-                listing.turn.conclude();
+                if !listing.is_stale() {
+                    self.findings.set_skipped(key, &listing.turn, &plan);
+                    listing.turn.conclude();
+                }
                 return Ok(Validation::Unchanged(locked.version));
             }
             listing = listing.compared(&locked.ours, &plan);
@@ -105,7 +107,12 @@ impl Mirrors {
             };
             OriginCall::resume(listing.upstream.clone());
             let turn = listing.turn.clone();
-            if turn.guard(self.apply(key, &transfer, listing, dating, &mut changed)).await?.is_some() {
+            let applied = if listing.is_stale() {
+                turn.guard(self.fast_forward(key, &transfer, &listing, &mut changed)).await?
+            } else {
+                turn.guard(self.apply(key, &transfer, listing, dating, &mut changed)).await?
+            };
+            if applied.is_some() {
                 return Ok(changed);
             }
         }

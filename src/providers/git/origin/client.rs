@@ -37,6 +37,8 @@ use crate::{
 };
 
 const HIDDEN_CAUSE_TTL: Duration = Duration::from_secs(60);
+/// As long as a node caches an absence by default.
+const DENIAL_TTL: Duration = Duration::from_secs(30);
 
 /// Why a GitHub App has no token for a repository, which is then requested anonymously.
 pub(crate) struct NotInstalled(pub(crate) String);
@@ -55,6 +57,8 @@ pub(crate) struct OriginClient {
     pub(crate) has_ls_refs: Mutex<TtlMap<String, bool, Instant>>,
     /// The causes of recent errors that were [redacted](redact).
     pub(crate) hidden_causes: Mutex<TtlMap<Key, Option<&'static str>, Instant>>,
+    /// The repositories that recently counted as missing because the origin denied an anonymous request.
+    pub(crate) denials: Mutex<TtlMap<Key, (), Instant>>,
 }
 
 impl OriginClient {
@@ -119,6 +123,15 @@ impl OriginClient {
 
     pub(crate) fn hidden_cause(&self, key: &Key) -> Option<&'static str> {
         *self.hidden_causes.lock().expect("no panic under this lock").get(key, Instant::now())?
+    }
+
+    pub(super) fn note_denial(&self, key: &Key) {
+        self.denials.lock().expect("no panic under this lock").insert(key.clone(), (), Instant::now(), DENIAL_TTL);
+    }
+
+    /// Returns whether a recent "not found" for `key` was a denial.
+    pub(crate) fn was_denied(&self, key: &Key) -> bool {
+        self.denials.lock().expect("no panic under this lock").get(key, Instant::now()).is_some()
     }
 
     /// Pins the addresses of a host that was taken from a key. Returns the URL of `remote`.

@@ -69,6 +69,9 @@ impl OriginClient {
         }
         let access =
             Access { sent_credentials: remote.authorization.is_some() || remote.scheme == Scheme::Ssh, holds_copy };
+        if matches!(result, Err(UpdateError::Denied(_))) && !access.is_expected() {
+            self.note_denial(key);
+        }
         result.map_err(|error| match (error, not_installed) {
             (
                 UpdateError::NotFound | UpdateError::Denied(_) | UpdateError::Forbidden(_),

@@ -30,6 +30,7 @@ use tracing::{Instrument, Span};
 use url::Url;
 
 use super::{
+    progress::report_cpu_time,
     ssh::Ssh,
     stderr::classify,
     tools::{Process, Run, Running, Tools},
@@ -88,6 +89,10 @@ impl Drop for Counted {
 impl Process for Counted {
     async fn wait(&mut self) -> io::Result<ExitStatus> {
         self.process.wait().await
+    }
+
+    fn group_id(&self) -> Option<u32> {
+        self.process.group_id()
     }
 }
 
@@ -287,8 +292,15 @@ impl Program {
             let _ = stdin.shutdown().await;
             Ok::<_, UpdateError>(())
         };
-        let (written, out, stderr, status) =
-            tokio::join!(write, read_stdout(stdout, on_line), tail(stderr), process.wait());
+        let exit = async {
+            let group = process.group_id();
+            tokio::select! {
+                biased;
+                status = process.wait() => status,
+                never = report_cpu_time(group) => never,
+            }
+        };
+        let (written, out, stderr, status) = tokio::join!(write, read_stdout(stdout, on_line), tail(stderr), exit);
         written?;
         let stdout = out.map_err(spawn_error)?;
         Ok(Outcome { success: status.map_err(spawn_error)?.success(), stdout, stderr })

@@ -3,12 +3,18 @@
 //! git reports progress only as text on stderr, so this measures the growth of `objects` and the CPU time instead.
 //! Resolving deltas writes nothing for minutes but uses CPU. A stalled transfer does neither.
 //!
+//! Only the programs that the update's own task starts count. Those that serve or maintain the mirror run in other tasks, and would
+//! keep a hung fetch of a busy repository alive.
+//!
 //! The size of a fetch is unknown in advance. It is aborted when the disk is nearly full, or when git uses too much
 //! memory before the first object arrives, which indicates an endless advertisement.
 
-use std::{path::Path, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, path::Path, pin::pin, sync::Arc, time::Duration};
 
-use super::tools::{Tools, Usage};
+use super::{
+    tools::{Tools, Usage},
+    usage::CpuTime,
+};
 use crate::{
     fs::Durable,
     provider::{Capacity, UpdateContext, UpdateError},
@@ -20,10 +26,33 @@ use crate::{
 
 /// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same for CPU time, which is cheaper to read.
+const CPU_INTERVAL: Duration = Duration::from_millis(250);
 /// 1/N of the disk is reserved for other writers.
 const RESERVED_SHARE: u64 = 64;
 /// The memory limit for an advertisement: two million references at about a kilobyte each.
 const REFERENCES_BYTES_MAX: u64 = 2 << 30;
+
+tokio::task_local! {
+    static UPDATE: UpdateContext;
+}
+
+/// Runs `update`, and counts the CPU time of each git program that it starts as its progress.
+pub(crate) async fn counting_cpu_time<T>(context: &UpdateContext, update: impl Future<Output = T>) -> T {
+    UPDATE.scope(context.clone(), update).await
+}
+
+/// Reports the CPU time of a process group to the current update, if there is one. Never completes.
+pub(super) async fn report_cpu_time<T>(group: Option<u32>) -> T {
+    let Some((group, context)) = group.zip(UPDATE.try_with(UpdateContext::clone).ok()) else { return pending().await };
+    let mut time = CpuTime::of(group);
+    loop {
+        tokio::time::sleep(CPU_INTERVAL).await;
+        if time.has_grown().await {
+            context.note_work();
+        }
+    }
+}
 
 /// Runs `work`, which clones or fetches into `repository`, and reports its progress.
 ///
@@ -44,6 +73,7 @@ pub(crate) async fn monitored<T>(
         let ended = tokio::time::timeout(INTERVAL, &mut work).await;
         let current = sample(repository, &store.durable, tools).await;
         let grown = current.bytes.saturating_sub(previous.bytes);
+        // This is the only sign from tools whose processes have no group on this machine.
         let computed = current.usage.ticks > previous.usage.ticks;
         // Bytes from a peer are already counted by the context.
         if context.peers().is_empty() {
@@ -88,7 +118,7 @@ async fn sample(repository: &Path, durable: &Durable, tools: &Arc<dyn Tools>) ->
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, future::pending, process::Stdio};
+    use std::{fs, process::Stdio};
 
     use tokio::process::Command;
 

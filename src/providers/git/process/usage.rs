@@ -12,20 +12,39 @@ pub(super) fn report(group: u32, heartbeat: &Heartbeat) -> AbortOnDropHandle<()>
     heartbeat.beat();
     let heartbeat = heartbeat.downgrade();
     AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut previous = 0;
-        let mut outsiders = BTreeSet::new();
+        let mut time = CpuTime::of(group);
         loop {
             tokio::time::sleep(Heartbeat::INTERVAL).await;
             let Some(heartbeat) = heartbeat.upgrade() else { return };
-            let sample = blocking(move || Ok((ticks_of(group, &mut outsiders), outsiders)));
-            let Ok((ticks, others)) = sample.await else { return };
-            outsiders = others;
-            if ticks > previous {
+            if time.has_grown().await {
                 heartbeat.beat();
             }
-            previous = ticks;
         }
     }))
+}
+
+/// Follows the CPU time of a process group.
+pub(super) struct CpuTime {
+    group: u32,
+    ticks: u64,
+    /// The processes that are known to be in other groups.
+    outsiders: BTreeSet<i32>,
+}
+
+impl CpuTime {
+    pub(super) fn of(group: u32) -> Self {
+        Self { group, ticks: 0, outsiders: BTreeSet::new() }
+    }
+
+    /// Returns whether the group has used CPU time since the last call.
+    pub(super) async fn has_grown(&mut self) -> bool {
+        let group = self.group;
+        let mut outsiders = std::mem::take(&mut self.outsiders);
+        let sample = blocking(move || Ok((ticks_of(group, &mut outsiders), outsiders)));
+        let Ok((ticks, outsiders)) = sample.await else { return false };
+        self.outsiders = outsiders;
+        ticks > std::mem::replace(&mut self.ticks, ticks)
+    }
 }
 
 /// Returns the CPU time of a group. It skips the processes that an earlier call has found to be `outsiders`.

@@ -1,12 +1,27 @@
 //! A request for a pack, in protocol version 0 (gitprotocol-pack(5)) or 2 (gitprotocol-v2(5)). Pure.
+//!
+//! A mirror may be behind on the references that a fetch has not listed. These arguments read them:
+//!
+//! | argument | what git reads | how the answer stays the origin's |
+//! | --- | --- | --- |
+//! | `deepen-not`, `want-ref` | the named reference | it is [checked](checked_scope) first |
+//! | `filter sparse:oid=REVISION` | any reference | all are checked first |
+//! | `wait-for-done` | which of the `have`s the server has | all are checked first |
+//! | `deepen-relative`, or the depth of `--unshallow` | whether it has each `shallow` commit | all are checked if one is [in doubt](Deepening) |
+//! | `include-tag` | the tags on the commits that it sends | the mirror stores listed tags with their commits |
+//!
+//! All other arguments depend only on objects.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use http::request::Parts;
 
 use super::{
     capabilities::{Capabilities, Protocol},
+    ls_refs::listable,
     object::ObjectId,
-    packets::{FLUSH, NAK, PACKFILE, Packet, REQUEST_BYTES_MAX, TEXT_BYTES_MAX, decode, first, packet},
+    packets::{FLUSH, NAK, PACKFILE, Packet, REQUEST_BYTES_MAX, TEXT_BYTES_MAX, decode, first, has_line, packet},
     references::{BRANCHES, HEAD, TAGS},
 };
 use crate::provider::Scope;
@@ -14,7 +29,7 @@ use crate::provider::Scope;
 /// The depth that `--unshallow` sends.
 const INFINITE_DEPTH: u32 = 0x7fff_ffff;
 /// The arguments whose effect is known.
-const ARGUMENTS: [&str; 16] = [
+const ARGUMENTS: [&str; 17] = [
     "",
     "want",
     "want-ref",
@@ -31,12 +46,30 @@ const ARGUMENTS: [&str; 16] = [
     "include-tag",
     "ofs-delta",
     "packfile-uris",
+    "wait-for-done",
 ];
 /// Capabilities that a client only offers to use. A response without them is just as valid.
 const HINTS: [&str; 7] =
     ["thin-pack", "ofs-delta", "no-progress", "shallow", "deepen-since", "deepen-not", "object-format=sha1"];
 /// Where git looks for the name in `deepen-not`; see gitrevisions(7).
 const NAME_PREFIXES: [&str; 5] = ["", "refs/", TAGS, BRANCHES, "refs/remotes/"];
+
+/// The shallow commits of a client whose parents it asks for. git skips without an error those that it cannot deepen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Deepening {
+    /// `--deepen` deepens those that some reference reaches.
+    Relative(BTreeSet<ObjectId>),
+    /// `--unshallow` deepens those that the server has.
+    Complete(BTreeSet<ObjectId>),
+}
+
+/// Returns the references that must be current before git answers a fetch, if there are any.
+pub(crate) fn checked_scope(request: &Parts, body: &[u8]) -> Option<Scope> {
+    match FetchRequest::read(request, body) {
+        Some(fetch) => fetch.named(),
+        None => has_line(request, body, b"deepen-not ").then(Scope::all),
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FetchRequest {
@@ -110,15 +143,35 @@ impl FetchRequest {
 
     /// Returns the references that the response depends on.
     pub(crate) fn scope(&self) -> Scope {
-        let names = || self.values("deepen-not").chain(self.values("want-ref"));
-        // git deepens only from shallow commits that some reference reaches. A sparse filter, which may be escaped within another
-        // one, names its patterns by any revision.
-        let is_sparse = self.values("filter").any(|filter| filter.contains("sparse") || filter.contains('%'));
-        if self.has_flag("deepen-relative") || is_sparse || names().any(|name| name == HEAD) {
+        let named = self.named().unwrap_or_else(Scope::none);
+        if self.has_flag("deepen-relative") || named.covers(HEAD.as_bytes()) {
             return Scope::all();
         }
-        let named = names().flat_map(|name| NAME_PREFIXES.map(|prefix| format!("{prefix}{name}")));
-        named.chain(self.has_flag("include-tag").then(|| TAGS.to_owned())).collect()
+        named.prefixes().chain(self.has_flag("include-tag").then_some(TAGS)).collect()
+    }
+
+    /// Returns the references that its arguments refer to, if there are any.
+    pub(crate) fn named(&self) -> Option<Scope> {
+        // A sparse filter may be escaped within another one.
+        let is_sparse = self.values("filter").any(|filter| filter.contains("sparse") || filter.contains('%'));
+        if is_sparse || self.has("wait-for-done") {
+            return Some(Scope::all());
+        }
+        let mut names = self.values("deepen-not").chain(self.values("want-ref")).peekable();
+        names.peek()?;
+        Some(listable(names.flat_map(|name| NAME_PREFIXES.map(|prefix| format!("{prefix}{name}"))).collect()))
+    }
+
+    /// Returns `None` unless the response depends on shallow commits that `wants` need not reach.
+    pub(crate) fn deepening(&self) -> Option<Deepening> {
+        let commits = BTreeSet::from_iter(self.values("shallow").filter_map(|id| ObjectId::parse(id.as_bytes())));
+        if commits.is_empty() {
+            None
+        } else if self.unshallows() {
+            Some(Deepening::Complete(commits))
+        } else {
+            self.has_flag("deepen-relative").then_some(Deepening::Relative(commits))
+        }
     }
 
     /// Returns whether it needs less than a whole history with all its files.
@@ -171,7 +224,7 @@ impl FetchRequest {
             !name.starts_with("server-option=") && (origin.has(name) || !HINTS.contains(&name.as_str()))
         });
         let is_supported = |line: &String| match name_of(line) {
-            "want-ref" => false,
+            "want-ref" | "wait-for-done" => false,
             name @ "filter" => origin.has(name),
             name @ ("deepen-since" | "deepen-not") if self.protocol == Protocol::V0 => origin.has(name),
             "shallow" | "deepen" | "deepen-since" | "deepen-not" | "deepen-relative" => origin.has("shallow"),
@@ -281,6 +334,33 @@ mod tests {
         {
             assert!(v2(&[], &[argument]).scope().is_all(), "{argument}");
         }
+    }
+
+    #[test]
+    fn only_arguments_that_name_references_need_a_check() {
+        for argument in ["include-tag", "deepen-relative", "deepen-since 5", "deepen 2147483647", "filter blob:none"] {
+            assert_eq!(v2(&[], &[argument]).named(), None, "{argument}");
+        }
+        for fetch in [v2(&[], &["deepen-not main", "include-tag"]), v0("include-tag", &["deepen-not main"])] {
+            let named = fetch.named().unwrap();
+            assert!(
+                named.covers(b"refs/heads/main") && named.covers(b"refs/tags/main") && !named.covers(b"refs/tags/v1")
+            );
+        }
+        for argument in ["filter sparse:oid=main:x", "wait-for-done", "deepen-not refs/"] {
+            assert_eq!(v2(&[], &[argument]).named(), Some(Scope::all()), "{argument}");
+        }
+        let (request, ()) = http::Request::new(()).into_parts();
+        let not_utf8 = [encoded(&[WANT]), packet(b"deepen-not caf\xe9\n"), FLUSH.to_vec()].concat();
+        assert_eq!(checked_scope(&request, &not_utf8), Some(Scope::all()));
+    }
+
+    #[test]
+    fn only_relative_and_infinite_depths_deepen_unwanted_commits() {
+        let shallow = WANT.replace("want", "shallow");
+        assert_eq!(v2(&[], &[&shallow, "deepen 3"]).deepening(), None);
+        assert!(matches!(v0("deepen-relative", &[&shallow, "deepen 3"]).deepening(), Some(Deepening::Relative(_))));
+        assert!(matches!(v2(&[], &[&shallow, "deepen 2147483647"]).deepening(), Some(Deepening::Complete(_))));
     }
 
     #[test]

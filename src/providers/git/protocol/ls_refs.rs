@@ -15,7 +15,11 @@ const CHUNK_REFERENCES: usize = 1_000;
 
 /// Returns the references that `command` lists.
 pub(crate) fn scope(command: &Command) -> Scope {
-    let scope = Scope::from_iter(command.values("ref-prefix"));
+    listable(command.values("ref-prefix").collect())
+}
+
+/// Returns `scope` if the origin can be asked for just that, and otherwise all references.
+pub(super) fn listable(scope: Scope) -> Scope {
     let is_bounded = (1..=PREFIXES_BYTES_MAX).contains(&scope.prefixes().map(str::len).sum());
     let is_plain = scope.prefixes().all(|prefix| !prefix.contains(char::is_control));
     if is_bounded && is_plain && !scope.covers(b"refs/") { scope } else { Scope::all() }

@@ -167,9 +167,19 @@ impl Command {
 /// Returns the objects that a fetch in any protocol version asks for.
 pub(crate) fn wants_in(request: &Parts, body: &[u8]) -> Vec<ObjectId> {
     let body = decode(request, body, 4 * REQUEST_BYTES_MAX).unwrap_or_default();
-    let packets = std::iter::successors(first(&body), |(_, rest)| first(rest));
     let want = |line: &[u8]| ObjectId::parse(line.strip_prefix(b"want ")?.split(u8::is_ascii_whitespace).next()?);
-    packets.filter_map(|(packet, _)| if let Packet::Data(line) = packet { want(line) } else { None }).collect()
+    lines(&body).filter_map(want).collect()
+}
+
+/// Returns whether a request in any protocol version has a line that begins with `start`.
+pub(super) fn has_line(request: &Parts, body: &[u8], start: &[u8]) -> bool {
+    let body = decode(request, body, 4 * REQUEST_BYTES_MAX).unwrap_or_default();
+    lines(&body).any(|line| line.starts_with(start))
+}
+
+fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let packets = std::iter::successors(first(body), |(_, rest)| first(rest));
+    packets.filter_map(|(packet, _)| if let Packet::Data(line) = packet { Some(line) } else { None })
 }
 
 /// Undoes the content encoding of a body, decompressing at most `limit` bytes.

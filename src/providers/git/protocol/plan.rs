@@ -155,6 +155,14 @@ impl Plan {
         ours.without_tips(ids.collect())
     }
 
+    /// Returns the part that neither deletes a visible reference nor needs that, and keeps HEAD.
+    pub(crate) fn without_removals(self) -> Self {
+        let mut edits = self.moves_to(&self.edits.values().flatten().map(|tip| tip.id).collect());
+        // These record what a partial mirror covers.
+        edits.extend(self.edits.into_iter().filter(|(name, _)| name.starts_with(HIDDEN_REFS.as_bytes())));
+        Self { edits, ..Self::default() }
+    }
+
     /// Returns the edits that can be made while the mirror has only `stored` of the new objects. Deletions wait for the rest,
     /// so that a renamed branch is never missing under both names, and so do the names that need a deletion.
     pub(crate) fn moves_to(&self, stored: &BTreeSet<ObjectId>) -> Edits {
@@ -209,6 +217,13 @@ mod tests {
         let records =
             text.split(' ').filter_map(|one| one.split_once('=')).map(|(name, id)| format!("{id:0>40} refs/{name}\n"));
         References::new(None, String::from_iter(records).into())
+    }
+
+    #[test]
+    fn a_plan_without_removals_keeps_every_name() {
+        let ours = parse("a=1 b=1 c=1 d/e=1");
+        let plan = Plan::update(&ours, &parse("a=2 c/x=2 d=2 f=2"), &Scope::all(), &Overtaken::none(), &Broken::new());
+        assert_eq!(plan.without_removals().apply(&ours), parse("a=2 b=1 c=1 d/e=1 f=2"));
     }
 
     #[test]

@@ -19,9 +19,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     fs::Durable,
-    provider::{AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty, header_names::SEC_PURPOSE},
+    provider::{
+        AtLeast, Body, BoxError, CLIENT, SECOND_OPINION, ServeError, body, empty, full, header_names::SEC_PURPOSE,
+    },
     providers::{
         git::{
+            freshness::is_listing,
             mirror::readers::{ReadGuard, Readers},
             process::{
                 program::{Program, configure, tail},
@@ -91,15 +94,21 @@ impl Backend {
         request: Request<Body>,
     ) -> Result<Response<Body>, ServeError> {
         let (head, request_body) = request.into_parts();
-        let request_body = buffer_prefix(request_body, PREBUFFER_BYTES_MAX)
-            .await
-            .map_err(|error| ServeError::Failed(error.0))?
-            .into_body();
+        let sent =
+            buffer_prefix(request_body, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+        let sent = sent.into_bytes();
+        let is_listing = is_listing(&head, sent.as_deref().unwrap_or_default());
+        let request_body = sent.map_or_else(|long| long, full);
         let requester = Requester { client: head.headers.get(CLIENT).cloned(), key_dir: key_dir.to_owned() };
         let (permit, priority) = self.queue.take(requester).await?;
         let reading = self.readers.enter(key_dir);
         let is_copy = self.caller == Caller::Peer && head.headers.contains_key(SEC_PURPOSE);
-        let run = self.run(key_dir, service, &head).await.at_priority(if is_copy { Priority::Copy } else { priority });
+        let mut run =
+            self.run(key_dir, service, &head).await.at_priority(if is_copy { Priority::Copy } else { priority });
+        // Not for a fetch, because git deepens a shallow clone only from visible references.
+        if self.caller == Caller::Client && is_listing {
+            configure(&mut run, vec![("uploadpack.hideRefs".to_owned(), HIDDEN_REFS.into())]);
+        }
         let Running { process, stdin, stdout, stderr } = self.program.start_for(&run, head.extensions.get())?;
         let stdin = stdin.expect("`run` asks for it");
         let mut reply = Reply {
@@ -125,9 +134,6 @@ impl Backend {
     async fn run(&self, key_dir: &Path, service: &str, head: &request::Parts) -> Run {
         let mut run = self.program.command(["http-backend"], None);
         run.has_input = true;
-        if self.caller == Caller::Client {
-            configure(&mut run, vec![("uploadpack.hideRefs".to_owned(), HIDDEN_REFS.into())]);
-        }
         let name = key_dir.file_name().expect("a mirror's path has a name").to_string_lossy();
         run.set("GIT_PROJECT_ROOT", key_dir.parent().expect("a mirror's path has a parent"))
             .set("GIT_HTTP_EXPORT_ALL", "1")

@@ -1,16 +1,16 @@
-//! Answers requests from the origin if that is quicker than waiting for the mirror, or if the repository fits on no node.
+//! Answers requests from the origin if that is quicker than waiting for the mirror, or if the node has no space for what they want.
 //!
 //! | request | without a mirror | with a mirror that lacks its wants | without space |
 //! | --- | --- | --- | --- |
 //! | capabilities | those of a mirror, which may serve the next step | | those that the origin has too |
 //! | references | a listing that started after the request arrived | | the same |
-//! | filtered fetch | relayed, and shared through the pack cache | the same | relayed |
-//! | fetch that is shallow or has haves | the same | waits for its wants | relayed |
+//! | filtered fetch | relayed | relayed, unless its wants arrive within a second | relayed |
+//! | fetch that is shallow or has haves | relayed | waits for its wants | relayed |
 //! | other fetch | reads the first pack of the mirror, or waits for that | waits for its wants | relayed |
 //! | LFS batch | answered | | answered |
 //! | file, directory, archive | from a snapshot of its commit | | the same |
 //!
-//! Each response names what it has shown in an [`Unstored`], which the node then fetches.
+//! Identical fetches share one relay through the pack cache. Each response names what it has shown in an [`Unstored`], which the node then fetches.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -37,6 +37,7 @@ use crate::{
             path::{self, GitRequest},
             protocol::{
                 capabilities::{Capabilities, Protocol, handshake},
+                coverage,
                 fetch::FetchRequest,
                 object::{Format, ObjectId},
                 packets::{FLUSH, result},
@@ -85,6 +86,9 @@ impl Git {
     pub(crate) async fn relay(&self, key: &Key, request: Request<Bytes>) -> Result<Option<Response<Body>>, ServeError> {
         let (head, sent) = request.into_parts();
         let is_held = self.mirrors.store.holds(key, KEY_FILE).await?;
+        if head.extensions.get::<PassThrough>().is_some() {
+            return self.run_relay(key, Mirror::WithoutSpace, &head, &sent).await;
+        }
         let fetch = FetchRequest::read(&head, &sent);
         if is_held && !fetch.as_ref().is_some_and(FetchRequest::is_filtered) {
             return Ok(None);
@@ -92,19 +96,15 @@ impl Git {
         if let Some(fetch) = fetch.filter(|fetch| !fetch.is_limited()) {
             let mut response = self.mirrors.read_first_pack(key, &fetch).await;
             if let Some(response) = &mut response {
-                response.extensions_mut().insert(self.unstored(key, &fetch.wants));
+                response.extensions_mut().insert(self.unstored(key, &fetch));
             }
             return Ok(response);
         }
         let mirror = if is_held { Mirror::Behind } else { Mirror::ToCome };
-        let mut response = self.run_relay(key, mirror, &head, &sent).await?;
-        if let Some(response) = &mut response {
-            report_age(&head, response.headers_mut(), Duration::ZERO);
-        }
-        Ok(response)
+        self.run_relay(key, mirror, &head, &sent).await
     }
 
-    /// Serves a request for a repository that no node has space for.
+    /// Serves a request of any size by itself, and passes on the origin's refusals.
     pub(crate) async fn pass_through(&self, key: &Key, head: Parts, sent: Body) -> Result<Response<Body>, ServeError> {
         let sent = buffer_prefix(sent, REQUEST_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
         let sent = sent.into_bytes().map_err(|_| ServeError::NotHeld)?;
@@ -119,10 +119,14 @@ impl Git {
     }
 
     /// Describes the objects that a client is about to get.
-    fn unstored(&self, key: &Key, wants: &[ObjectId]) -> Unstored {
+    fn unstored(&self, key: &Key, fetch: &FetchRequest) -> Unstored {
+        let wants = &fetch.wants;
         let names = self.mirrors.names_of(key, &wants.iter().copied().collect());
+        // An object that no listing has shown is usually from a new push.
+        let is_by_id = !self.mirrors.are_tips(key, wants);
         Unstored {
             scope: None,
+            unlisted: fetch.named().or_else(|| is_by_id.then(coverage::initial)),
             parts: wants.iter().take(PARTS_MAX).map(ObjectId::to_string).collect(),
             tips: names.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
         }
@@ -137,8 +141,13 @@ impl Git {
     ) -> Result<Option<Response<Body>>, ServeError> {
         let relay =
             |remote| async move { Box::pin(Relay { git: self, key, remote, mirror, head }.respond(sent)).await };
-        let relayed = Box::pin(self.origin.run(key, mirror == Mirror::Behind, relay)).await;
-        relayed.map_err(|error| ServeError::Failed(error.into()))
+        let is_held = self.mirrors.store.holds(key, KEY_FILE).await?;
+        let relayed = Box::pin(self.origin.run(key, is_held, relay)).await;
+        let mut response = relayed.map_err(|error| ServeError::Failed(error.into()))?;
+        if let Some(response) = &mut response {
+            report_age(head, response.headers_mut(), Duration::ZERO);
+        }
+        Ok(response)
     }
 }
 
@@ -200,24 +209,26 @@ impl Relay<'_> {
     }
 
     async fn fetch(&self, sent: &[u8]) -> Relayed {
-        if self.mirror == Mirror::WithoutSpace {
-            let Some(fetch) = FetchRequest::read_within(self.head, sent, REQUEST_BYTES_MAX as u64) else {
-                return Ok(None);
-            };
-            let Some(fetch) = self.permitted(fetch).await? else { return Ok(None) };
-            return self.git.origin.relay(&self.remote, fetch).await.map(Some);
-        }
-        // Without a sideband, an aborted pack looks like a complete one.
-        let fetch = FetchRequest::read(self.head, sent).filter(|fetch| fetch.is_limited() && fetch.has_sideband());
+        let fetch = match self.mirror {
+            Mirror::WithoutSpace => FetchRequest::read_within(self.head, sent, REQUEST_BYTES_MAX as u64),
+            _ => FetchRequest::read(self.head, sent).filter(|fetch| fetch.is_limited() && fetch.has_sideband()),
+        };
         let Some(fetch) = fetch else { return Ok(None) };
         let Some(fetch) = self.permitted(fetch).await? else { return Ok(None) };
-        let unstored = self.git.unstored(self.key, &fetch.wants);
-        let mut response = self.share(fetch).await?;
-        if response.headers().contains_key(SECOND_OPINION) {
+        let unstored = self.git.unstored(self.key, &fetch);
+        let is_last_resort = self.gate().is_none() && self.mirror == Mirror::WithoutSpace;
+        // Without a sideband, an aborted pack looks like a complete one. And the node cannot tell where a named reference is now.
+        let mut response = if is_last_resort || !fetch.has_sideband() || fetch.named().is_some() {
+            pass(self.gate(), Cost::Download, Box::pin(self.git.origin.relay(&self.remote, fetch))).await?
+        } else {
+            self.share(fetch).await?
+        };
+        if !response.headers().contains_key(SECOND_OPINION) {
+            response.extensions_mut().insert(unstored);
+        } else if !is_last_resort {
             // The mirror serves some objects that the origin refuses by id.
             return Err(failed("the origin refuses an object"));
         }
-        response.extensions_mut().insert(unstored);
         Ok(Some(response))
     }
 
@@ -270,7 +281,7 @@ impl Relay<'_> {
         let snapshot = mirrors.snapshots.get(self.key, commit, fetch).await?;
         let served = browser.serve_snapshot(mirrors, self.key, (snapshot, references), route, self.head.clone()).await;
         let mut response = served.map_err(failed)?;
-        response.extensions_mut().insert(Unstored { scope, parts: vec![commit.to_string()], tips: Vec::new() });
+        response.extensions_mut().insert(Unstored { scope, parts: vec![commit.to_string()], ..Unstored::default() });
         Ok(Some(response))
     }
 
