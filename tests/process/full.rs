@@ -3,6 +3,7 @@
 //! is not permitted.
 
 mod eviction;
+mod repositories;
 mod turnover;
 
 use std::{

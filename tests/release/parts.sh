@@ -304,6 +304,11 @@ clients() {
   ignored_tests 'test(/^git_mirrors::clients::/)'
 }
 
+# Random git commands, kills and outages, in one cluster and through two tiers. Each result is compared with that at the origin.
+differential() {
+  ignored_tests 'test(/^git_mirrors::differential::/)'
+}
+
 # Every kind of mirror with its real clients, 20 cold installs at once, and through two tiers. Needs root.
 mirrors() {
   install_clients

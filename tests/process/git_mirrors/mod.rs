@@ -1,13 +1,17 @@
 //! Git mirrors compared with their origin: freshness, contents, and the origin's errors.
 
+mod absence;
 mod answer_first;
+mod behind;
 mod browse;
 mod clients;
 mod contents;
+mod differential;
 mod forge;
 mod freshness;
 mod mercurial;
 mod origin_errors;
+mod progress;
 mod references;
 mod relay;
 mod stale;
@@ -75,6 +79,21 @@ impl Mirrored {
             eventually("no fetch is pending", || async { pending_fetches(node).await == Some(0) }).await;
         }
         self.cluster.until_held(REPO, self.cluster.nodes.len().min(2)).await;
+    }
+
+    /// Waits until every node has noticed the end of an outage.
+    async fn until_fresh(&self) {
+        for node in self.cluster.running() {
+            eventually("checks succeed", || async {
+                listing(node, REPO).await.header("x-datad-validation") == "fresh"
+            })
+            .await;
+        }
+        self.until_mirrored().await;
+    }
+
+    fn origin_url(&self) -> String {
+        self.upstream.git_template().replace("{key}", REPO)
     }
 
     async fn until_packs(&self, count: usize) {

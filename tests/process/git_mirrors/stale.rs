@@ -68,6 +68,43 @@ async fn a_pack_has_a_warning_only_while_checks_fail() {
 }
 
 #[tokio::test]
+async fn a_clone_of_a_deleted_repository_has_the_warning() {
+    let lab = Mirrored::start(3, "").await;
+    lab.cluster.until_converged().await;
+    std::fs::remove_dir_all(lab.upstream.bare(REPO)).unwrap();
+    for (node, protocol) in lab.cluster.nodes.iter().zip([2, 0, 2]) {
+        let output = clone_output(&url(node), protocol).await;
+        assert!(output.contains("may be stale") && output.contains("the origin has deleted it"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn git_prints_why_a_request_has_failed_and_a_lower_tier_gets_the_status() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("access.log");
+    let lab = Mirrored::start(1, &format!("access_log = {log:?}")).await;
+    let node = &lab.cluster.nodes[0];
+    let lower = Cluster::start(1, QUICK, &["--git", &url(node).replace(REPO, "{key}")]).await;
+    lower.nodes[0].ask(&["update", REPO, "--wait"]).await.unwrap();
+    let unheld = lab.push("refs/heads/main").await;
+    lab.upstream.set_down(true);
+    for (node, protocol) in [(node, 2), (node, 0), (&lower.nodes[0], 2)] {
+        let error = relay::job(node, protocol, &unheld).await.unwrap_err();
+        assert!(error.contains("remote error: org/repo is unavailable") && error.contains("HTTP 502"), "{error}");
+        let error = ls_remote(&url(node).replace(REPO, "org/cold"), protocol).await.unwrap_err();
+        assert!(error.contains("remote: org/cold is unavailable"), "{error}");
+    }
+    let is_failed_fetch = |line: &str| line.contains("git-upload-pack") && line.contains(r#""status":502"#);
+    eventually("the log has it", || async { std::fs::read_to_string(&log).unwrap().lines().any(is_failed_fetch) })
+        .await;
+    let metrics = get(node.http, "/-/metrics").await.unwrap().text();
+    let failures = metrics
+        .lines()
+        .find(|line| line.contains("http_requests_total") && line.contains("data") && line.contains("5xx"));
+    assert!(failures.unwrap().rsplit(' ').next().unwrap().parse::<u32>().unwrap() >= 4, "{failures:?}");
+}
+
+#[tokio::test]
 async fn listings_fail_once_all_holders_stay_denied() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"first")]).await;

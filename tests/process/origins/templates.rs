@@ -1,6 +1,15 @@
 //! Repositories whose origin is reached by ssh, and several origins in one cluster.
 
-use std::{fs, os::fd::OwnedFd, path::Path, process::Stdio};
+use std::{
+    fs,
+    os::fd::OwnedFd,
+    path::Path,
+    process::Stdio,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use http::StatusCode;
 use tempfile::TempDir;
@@ -16,6 +25,7 @@ struct Host {
     folder: TempDir,
     port: u16,
     user: String,
+    connections: Arc<AtomicUsize>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -45,10 +55,13 @@ impl Host {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let served = path.clone();
+        let connections = Arc::new(AtomicUsize::new(0));
+        let accepted = connections.clone();
         let task = tokio::spawn(async move {
             let mut running = Vec::new();
             loop {
                 let stream = listener.accept().await.unwrap().0.into_std().unwrap();
+                accepted.fetch_add(1, Ordering::Relaxed);
                 stream.set_nonblocking(false).unwrap();
                 let [input, output] = [stream.try_clone().unwrap(), stream].map(|end| Stdio::from(OwnedFd::from(end)));
                 let mut sshd = Command::new("/usr/sbin/sshd");
@@ -56,7 +69,8 @@ impl Host {
                 running.push(sshd.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap());
             }
         });
-        let host = Self { folder, port, user: user.trim().to_owned(), _task: AbortOnDropHandle::new(task) };
+        let host =
+            Self { folder, port, user: user.trim().to_owned(), connections, _task: AbortOnDropHandle::new(task) };
         host.trust("host.pub");
         host
     }
@@ -106,6 +120,25 @@ async fn a_repository_is_mirrored_by_ssh_with_the_keys_and_known_hosts_of_a_file
         let missing = get(node.http, "/some/other/info/refs?service=git-upload-pack").await.unwrap();
         assert_eq!(missing.status, StatusCode::NOT_FOUND, "{}", missing.text());
     }
+}
+
+#[tokio::test]
+async fn one_ssh_connection_serves_all_requests_with_the_settings_of_the_guide() {
+    let (upstream, host) = (Upstream::start().await, Host::start().await);
+    upstream.create(REPO, &[("README", b"one")]).await;
+    let sockets = host.folder.path().display();
+    let settings = format!("  ControlMaster auto\n  ControlPath {sockets}/%C\n  ControlPersist 10m\n");
+    fs::write(host.config(), fs::read_to_string(host.config()).unwrap() + &settings).unwrap();
+    let options = ["--git", &host.template(&upstream.bare("{key}")), "--git-ssh-config", &host.config()];
+    let cluster = Cluster::start(1, QUICK, &options).await;
+    Checkout::clone(cluster.nodes[0].http, "/some/repo", &[]).await.unwrap();
+    let connections = host.connections.load(Ordering::Relaxed);
+    for new in ["two", "three"] {
+        upstream.commit(REPO, &[("README", new.as_bytes())]).await;
+        let clone = Checkout::clone(cluster.nodes[0].http, "/some/repo", &[]).await.unwrap();
+        assert_eq!(clone.read("README"), new);
+    }
+    assert_eq!(host.connections.load(Ordering::Relaxed), connections);
 }
 
 #[tokio::test]

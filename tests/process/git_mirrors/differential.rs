@@ -1,0 +1,201 @@
+//! Runs random git commands through a cluster and at the origin itself, and compares what they leave behind.
+//!
+//! `DATAD_TEST_SEED` and `DATAD_TEST_STEPS` select the run. A seed repeats the steps, but not their timing.
+
+mod origin;
+mod workspace;
+
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
+use self::{
+    origin::History,
+    workspace::{Outcome, Workspace},
+};
+use super::*;
+
+const WORKSPACES_MAX: usize = 6;
+
+#[tokio::test]
+#[ignore = "part of tests/long"]
+async fn one_cluster_answers_as_the_origin() {
+    Run::start(1).await.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "part of tests/long"]
+async fn two_tiers_answer_as_the_origin() {
+    Run::start(2).await.finish().await;
+}
+
+fn variable(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| value.parse().unwrap())
+}
+
+struct Run {
+    /// Clients use the last one.
+    tiers: Vec<Cluster>,
+    upstream: Upstream,
+    history: History,
+    workspaces: Vec<Workspace>,
+    rng: StdRng,
+    seed: u64,
+    compared: usize,
+    excused: usize,
+    differences: Vec<String>,
+}
+
+impl Run {
+    async fn start(tier_count: u64) -> Self {
+        let seed = variable("DATAD_TEST_SEED", tier_count);
+        let upstream = Upstream::start().await;
+        let history = History::create(&upstream).await;
+        // With these timings, a node that lacks CPU time does not count as dead.
+        let config = QUICK.replace("\"local\"", "\"lan\"");
+        let mut tiers = vec![Cluster::start(3, &config, &["--git", &upstream.git_template()]).await];
+        if tier_count == 2 {
+            let urls = Vec::from_iter(tiers[0].nodes.iter().map(|node| format!("http://127.0.0.1:{}", node.http)));
+            let options = ["--git", &format!("{}/{{key}}", urls[0]), "--upstream-urls", &urls.join(",")];
+            tiers.push(Cluster::start(2, &config, &options).await);
+        }
+        let rng = StdRng::seed_from_u64(seed);
+        Self {
+            tiers,
+            upstream,
+            history,
+            workspaces: Vec::new(),
+            rng,
+            seed,
+            compared: 0,
+            excused: 0,
+            differences: Vec::new(),
+        }
+    }
+
+    async fn finish(mut self) {
+        let steps = variable("DATAD_TEST_STEPS", 2_000);
+        for step in 0..steps {
+            print!("{step}: ");
+            match self.rng.random_range(0..200) {
+                0..80 => self.history.change(&mut self.rng).await,
+                80..191 => self.compare_command().await,
+                191..195 => self.kill_or_restart().await,
+                195..197 => self.forget().await,
+                197..199 => self.outage_after_catching_up().await,
+                _ => self.sudden_outage().await,
+            }
+        }
+        let Self { seed, compared, excused, differences, .. } = &self;
+        println!("seed {seed}: {steps} steps, {compared} commands, {excused} documented exceptions");
+        assert!(differences.is_empty(), "{} differences:\n{}", differences.len(), differences.join("\n\n"));
+    }
+
+    fn random_url(&mut self) -> String {
+        url(Vec::from_iter(self.tiers.last().unwrap().running()).choose(&mut self.rng).unwrap())
+    }
+
+    async fn compare_command(&mut self) {
+        let is_new = self.workspaces.is_empty() || self.rng.random_ratio(1, 3);
+        let (mut workspace, command) = if is_new {
+            Workspace::draw(&self.history, &mut self.rng).await
+        } else {
+            let workspace = self.workspaces.swap_remove(self.rng.random_range(0..self.workspaces.len()));
+            let command = workspace.draw_fetch(&self.history, &mut self.rng);
+            (workspace, command)
+        };
+        let url = self.random_url();
+        println!("git {} at {url}", command.join(" "));
+        self.compared += 1;
+        match workspace.run(&command, &self.history, &url).await {
+            Outcome::Same if self.workspaces.len() < WORKSPACES_MAX => self.workspaces.push(workspace),
+            Outcome::Same => self.workspaces[self.rng.random_range(0..WORKSPACES_MAX)] = workspace,
+            Outcome::BothFailed => {}
+            Outcome::DeepenedUnreachable => self.excused += 1,
+            Outcome::Different(difference) => {
+                println!("DIFFERENT: {difference}");
+                self.differences.push(difference);
+            }
+        }
+    }
+
+    /// At most one node of each tier is down.
+    async fn kill_or_restart(&mut self) {
+        let number = self.rng.random_range(0..self.tiers.len());
+        let tier = &mut self.tiers[number];
+        if let Some(node) = tier.nodes.iter_mut().find(|node| !node.is_running()) {
+            println!("restart {} of tier {number}", node.name);
+            return node.restart().await;
+        }
+        let victim = self.rng.random_range(0..tier.nodes.len());
+        println!("kill {} of tier {number}", tier.nodes[victim].name);
+        tier.nodes[victim].kill9();
+    }
+
+    async fn restart_all(&mut self) {
+        for tier in &mut self.tiers {
+            for node in tier.nodes.iter_mut().filter(|node| !node.is_running()) {
+                node.restart().await;
+            }
+            tier.until_members_are(tier.nodes.len()).await;
+        }
+    }
+
+    /// The following commands find no mirror.
+    async fn forget(&mut self) {
+        println!("forget");
+        self.restart_all().await;
+        let tier = &self.tiers[self.rng.random_range(0..self.tiers.len())];
+        tier.nodes[0].ask(&["forget", REPO]).await.unwrap();
+    }
+
+    /// Once the pending fetches have ended, an outage changes no answer about what the origin has listed.
+    async fn outage_after_catching_up(&mut self) {
+        println!("an outage after catching up");
+        self.restart_all().await;
+        ls_remote(&self.random_url(), 2).await.unwrap();
+        for tier in &self.tiers {
+            ls_remote(&url(&tier.nodes[0]), 2).await.unwrap();
+            for node in tier.running() {
+                eventually("no fetch is pending", || async { pending_fetches(node).await == Some(0) }).await;
+            }
+            tier.until_held(REPO, 2).await;
+            tier.until_converged().await;
+        }
+        // These may have commits that no reference reaches any more.
+        self.workspaces.clear();
+        self.history.forget_unreachable().await;
+        self.upstream.set_down(true);
+        for _ in 0..5 {
+            self.compare_command().await;
+        }
+        self.end_outage().await;
+    }
+
+    /// A clone may then fail or be stale, but it says so, and has nothing that the origin never had.
+    async fn sudden_outage(&mut self) {
+        println!("a sudden outage");
+        self.upstream.set_down(true);
+        let folder = tempfile::tempdir().unwrap();
+        match git(folder.path(), ["clone", "--bare", &self.random_url(), "."]).await {
+            Ok(_) => {
+                let references = workspace::references(folder.path()).await;
+                let invented = references.lines().filter(|line| !self.history.has_had(line));
+                self.differences.extend(invented.map(|line| format!("the origin never had {line}")));
+            }
+            Err(error) if error.contains(REPO) && error.contains("remote") => {}
+            Err(error) => self.differences.push(format!("a failure without a reason: {error}")),
+        }
+        self.end_outage().await;
+    }
+
+    async fn end_outage(&self) {
+        self.upstream.set_down(false);
+        for node in self.tiers.iter().flat_map(Cluster::running) {
+            eventually("the outage has ended", || async {
+                let response = listing(node, REPO).await;
+                response.status == 200
+                    && response.headers.get("x-datad-validation").is_none_or(|state| state == "fresh")
+            })
+            .await;
+        }
+    }
+}
