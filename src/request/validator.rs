@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     age,
@@ -35,6 +35,9 @@ use crate::{
         validations::{Checked, Comparison, KeyPart, Ticket, ValidationTerms},
     },
 };
+
+/// How often a check looks whether a forgotten mirror has been removed.
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Asks other nodes once this node's check is overdue, and returns their result if they do better.
 type Hedge<'a> = BoxFuture<'a, Option<Validated>>;
@@ -226,6 +229,10 @@ impl Validator {
 
     async fn require_copy(&self) -> Result<(), Rejection> {
         let lookup = &self.shared.lookup;
+        // A forgotten mirror is served until a running update lets it go. The caller would get its listing without a check.
+        while self.provider.scoped(&self.key).is_some() && lookup.policy.standing(&self.key).pending {
+            sleep(REMOVAL_INTERVAL).await;
+        }
         let is_held = match lookup.own_claim(&self.key) {
             _ if lookup.policy.standing(&self.key).pending => false,
             Some(claim) if claim.is_there() => true,

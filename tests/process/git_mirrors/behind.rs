@@ -237,3 +237,25 @@ async fn a_stale_upstream_only_moves_a_lower_tier_forward() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_forgotten_mirror_is_not_listed_while_an_update_delays_its_removal() {
+    let lab = Mirrored::start(1, "").await;
+    let node = &lab.cluster.nodes[0];
+    lab.push_files(MAIN, 1, 1 << 20).await;
+    lab.upstream.let_through(100_000);
+    let packs = lab.upstream.packs(REPO);
+    node.ask(&["update", REPO]).await.unwrap();
+    lab.until_packs(packs + 1).await;
+    node.ask(&["forget", REPO]).await.unwrap();
+    let pushed = lab.push(MAIN).await;
+    let url = url(node);
+    let mut listed = std::pin::pin!(ls_remote(&url, 2));
+    let early = tokio::time::timeout(std::time::Duration::from_secs(1), &mut listed).await;
+    lab.upstream.let_through(usize::MAX);
+    let listed = match early {
+        Ok(listed) => listed,
+        Err(_) => listed.await,
+    };
+    assert!(listed.unwrap().contains(&pushed));
+}
