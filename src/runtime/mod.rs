@@ -50,6 +50,7 @@ pub(crate) mod routing;
 pub(crate) mod running_updates;
 pub(crate) mod saved_roster;
 pub(crate) mod shared;
+mod spare_space;
 pub(crate) mod stored_version;
 pub(crate) mod traffic;
 pub(crate) mod usage;

@@ -1,17 +1,20 @@
 //! Keeps this node's [pending fetches](crate::core::updater::PendingFetches) across restarts.
 //!
 //! The record on disk is a log of JSON lines `[KEY, FETCH]`. A later line replaces an earlier one, and `null` ends a fetch. It is
-//! rewritten when most of its lines are outdated, or after a write has failed.
+//! rewritten when most of its lines are outdated, or after a write has failed. On a full disk it uses [`SpareSpace`], because
+//! only this record then keeps a relayed branch from going back after a restart.
 
 use std::{
     collections::BTreeMap,
+    io::ErrorKind,
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::{context::Context, lookup::Lookup, mailbox::Mailbox, ports::catalog};
+use super::{context::Context, lookup::Lookup, mailbox::Mailbox, ports::catalog, spare_space::SpareSpace};
 use crate::{
     core::{
         catalog::HlcTimestamp,
@@ -42,6 +45,13 @@ struct Log {
     saved: BTreeMap<Key, PendingFetch>,
     /// The number of its lines. `None` if it may be torn, so that nothing can be appended.
     lines: Option<usize>,
+    spare: SpareSpace,
+}
+
+impl Log {
+    fn encode_all(&self) -> Bytes {
+        String::from_iter(self.saved.iter().map(|(key, fetch)| encode(key, Some(fetch)))).into()
+    }
 }
 
 /// Holds back the fetch of a key until it is dropped.
@@ -92,6 +102,13 @@ impl SavedFetches {
         self.write(&mut *self.log().await, key).await;
     }
 
+    /// Keeps disk space for the record, in the background. Only a node with a repository needs that.
+    pub(crate) fn keep_space(self: &Arc<Self>) {
+        let Some(disk) = self.context.world.disk() else { return };
+        let fetches = self.clone();
+        self.context.spawn(async move { fetches.log().await.spare.refill(&*disk).await });
+    }
+
     pub(crate) fn begin_transfer(self: &Arc<Self>, key: &Key) -> Transfer {
         self.table().begin_transfer(key);
         Transfer { fetches: self.clone(), key: key.clone() }
@@ -127,13 +144,19 @@ impl SavedFetches {
             None => log.saved.remove(key),
         };
         // A cancelled write leaves `lines` unknown.
-        let (written, lines) = match log.lines.take().filter(|lines| *lines < 2 * log.saved.len() + SLACK_LINES) {
+        let (mut written, mut lines) = match log.lines.take().filter(|lines| *lines < 2 * log.saved.len() + SLACK_LINES)
+        {
             Some(lines) => (disk.append(RECORD, encode(key, fetch.as_ref()).into()).await, lines + 1),
-            None => {
-                let all: String = log.saved.iter().map(|(key, fetch)| encode(key, Some(fetch))).collect();
-                (disk.replace(RECORD, all.into()).await, log.saved.len())
-            }
+            None => (disk.replace(RECORD, log.encode_all()).await, log.saved.len()),
         };
+        if written
+            .as_ref()
+            .is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+        {
+            let all = log.encode_all();
+            written = log.spare.replace(&*disk, RECORD, all).await;
+            lines = log.saved.len();
+        }
         match written {
             Ok(()) => log.lines = Some(lines),
             Err(error) => warn!(%error, "cannot save the pending fetches"),

@@ -631,6 +631,9 @@ async fn publish(
         why == Why::Found && parts.lookup.own_claim(key).is_none() && parts.disk.scanned.load(Ordering::Acquire);
     let version = version.unwrap_or_default();
     let version = if was_unclaimed { version.without_age() } else { version };
+    if parts.disk.space.can_relay(key) {
+        parts.routing.pending_fetches.keep_space();
+    }
     match claim(parts, key, ClaimState::Ready(version), why).await {
         Ok(()) => Outcome::Held(updated),
         Err(error) => Outcome::Failed(error),
