@@ -79,7 +79,7 @@ impl Topic {
             Self::FailingFetch => (
                 Severity::Warning,
                 "pending_fetch",
-                "restore access to the origin, or forget the key; until then, those requests fail in an outage",
+                "restore access to the origin, free disk space, or forget the key; until then, those requests fail in an outage",
             ),
             Self::Other => (Severity::Warning, "other", "ask that node, which runs a later release"),
         }

@@ -72,6 +72,8 @@ async fn a_push_that_does_not_fit_into_the_mirror_is_relayed() {
     for options in [&[][..], &["--depth=1"], &["-c", "protocol.version=0"]] {
         assert_eq!(clone(node, options).await.read("file"), "second");
     }
+    let negotiated = work.git(&["fetch", "--negotiate-only", &format!("--negotiation-tip={pushed}"), "origin"]).await;
+    assert!(negotiated.unwrap().contains(&pushed));
     eventually("doctor has the cause", || async { node.doctor().await.contains("its fetch fails") }).await;
 
     disk.make_room();
@@ -79,4 +81,25 @@ async fn a_push_that_does_not_fit_into_the_mirror_is_relayed() {
     upstream.set_down(true);
     let listed = git(Path::new("/"), ["ls-remote", &format!("http://127.0.0.1:{}/repo", node.http)]).await.unwrap();
     assert!(listed.contains(&pushed), "{listed}");
+}
+
+#[tokio::test]
+async fn a_relayed_branch_does_not_go_back_after_a_restart_on_a_full_disk() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let upstream = Upstream::start().await;
+    upstream.create("repo", &[("file", b"first")]).await;
+    let mut cluster = cluster(&disk, 1, &upstream).await;
+    cluster.nodes[0].ask(&["pin", "repo"]).await.unwrap();
+    cluster.until_held("repo", 1).await;
+    let work = clone(&cluster.nodes[0], &[]).await;
+    until_mirrored(&cluster).await;
+    disk.fill_but(0);
+
+    upstream.commit("repo", &[("large", &noise(1, 1 << 20))]).await;
+    work.git(&["fetch"]).await.unwrap();
+    upstream.set_down(true);
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].restart().await;
+    let refused = work.git(&["fetch"]).await.unwrap_err();
+    assert!(refused.contains("a newer refs/heads/main"), "{refused}");
 }

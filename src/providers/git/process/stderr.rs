@@ -53,7 +53,7 @@ const BROKEN_OBJECT: &[&str] = &[
     "did not receive",
     "shallow roots",
 ];
-const DISK_FULL: &[&str] = &["no space left", "quota exceeded"];
+const DISK_FULL: &[&str] = &["no space left", "quota exceeded", "out of diskspace"];
 
 /// The origin is unavailable, and a retry may help.
 const TEMPORARY: &[&str] = &[
@@ -261,6 +261,7 @@ mod tests {
     fn a_full_disk_is_not_a_network_failure() {
         for stderr in [
             "fatal: write error: No space left on device\nfatal: early EOF\n",
+            "fatal: sha1 file 'objects/pack/tmp_idx_x' write error. Out of diskspace\n",
             "error: unable to write file objects/pack: No space left on device\nfatal: fetch-pack: invalid index-pack output\n",
             "fatal: write error: Disk quota exceeded\n",
         ] {

@@ -45,8 +45,11 @@ impl Capabilities {
     pub(super) fn add(&mut self, line: &[u8]) {
         let line = String::from_utf8_lossy(line);
         let words = line.strip_prefix("fetch=").unwrap_or(&line).split_ascii_whitespace();
-        let is_known =
-            |word: &&str| OWN.split(' ').chain(["object-format=sha1", "object-format=sha256"]).any(|own| own == *word);
+        let is_known = |word: &&str| {
+            OWN.split(' ')
+                .chain(["wait-for-done", "object-format=sha1", "object-format=sha256"])
+                .any(|own| own == *word)
+        };
         self.names.extend(words.filter(is_known).map(str::to_owned));
     }
 

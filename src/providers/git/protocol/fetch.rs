@@ -224,8 +224,8 @@ impl FetchRequest {
             !name.starts_with("server-option=") && (origin.has(name) || !HINTS.contains(&name.as_str()))
         });
         let is_supported = |line: &String| match name_of(line) {
-            "want-ref" | "wait-for-done" => false,
-            name @ "filter" => origin.has(name),
+            "want-ref" => false,
+            name @ ("filter" | "wait-for-done") => origin.has(name),
             name @ ("deepen-since" | "deepen-not") if self.protocol == Protocol::V0 => origin.has(name),
             "shallow" | "deepen" | "deepen-since" | "deepen-not" | "deepen-relative" => origin.has("shallow"),
             _ => true,
