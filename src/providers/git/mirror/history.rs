@@ -66,7 +66,7 @@ impl Mirrors {
     pub(super) async fn is_fast_forward(&self, key: &Key, old: ObjectId, new: ObjectId) -> Result<bool, UpdateError> {
         let check =
             async { self.is_reachable(&self.store.key_dir(key), &[old].into(), &[new].into(), Priority::Normal).await };
-        self.queries.verdict(Question::IsFastForward(old, new), check).await
+        self.queries.verdict(Question::FastForwards(old, new), check).await
     }
 
     /// Returns the `--count` or the `--disk-usage` of the selected objects.

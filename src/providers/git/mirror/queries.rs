@@ -46,7 +46,7 @@ pub(super) enum Question {
     /// Whether the references with this digest reach the bundle with this name.
     IsReachable(String, [u8; 32]),
     /// Whether the second object reaches the first.
-    IsFastForward(ObjectId, ObjectId),
+    FastForwards(ObjectId, ObjectId),
 }
 
 /// A key, and when its mirror was last updated.
