@@ -87,7 +87,7 @@ async fn shallow_and_partial_clones_and_later_fetches_work_through_a_node_that_h
 #[tokio::test]
 async fn a_repository_that_the_origin_lacks_is_404_for_all_and_remembered() {
     let upstream = Upstream::start().await;
-    let cluster = cluster(&upstream, QUICK).await;
+    let cluster = cluster(&upstream, &format!("{QUICK}not_found_ttl = '1h'")).await;
     let attempts = (0..12).map(|number| Checkout::clone(cluster.nodes[number % 3].http, "/no/such", &[]));
     for attempt in join_all(attempts).await {
         let complaint = attempt.err().expect("there is no such repository");
@@ -312,7 +312,7 @@ async fn a_repository_is_found_under_all_paths_of_forges_and_users() {
 async fn a_client_gets_gits_own_error_for_a_missing_object() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"one")]).await;
-    let cluster = cluster(&upstream, QUICK).await;
+    let cluster = cluster(&upstream, &format!("{QUICK}not_found_ttl = '1h'")).await;
     let work = Checkout::clone(cluster.nodes[0].http, "/some/repo", &[]).await.unwrap();
     cluster.until_held(REPO, 2).await;
     let nowhere = "0123456789012345678901234567890123456789";
