@@ -77,7 +77,10 @@ impl Prometheus {
     pub(super) async fn assert_dashboard_shows(&self, prefixes: &[&str]) {
         for query in dashboard_queries().iter().filter(|query| prefixes.iter().any(|prefix| query.contains(prefix))) {
             let has_labels = |series: &Value| series["metric"].as_object().is_some_and(|labels| !labels.is_empty());
-            eventually(query, || async { self.query(query).await.iter().any(has_labels) }).await;
+            eventually(query, || async {
+                self.query(query).await.iter().filter(|series| has_labels(series)).any(is_number)
+            })
+            .await;
         }
     }
 
@@ -88,6 +91,11 @@ impl Prometheus {
     pub(super) async fn until_alert(&self, name: &str, fires: bool) {
         eventually(&format!("{name}: {fires}"), || async { self.fires(name).await == fires }).await;
     }
+}
+
+/// A quantile is NaN if its histogram lacks the bucket `+Inf`, or has no recent samples.
+fn is_number(series: &Value) -> bool {
+    series["value"][1].as_str().and_then(|value| value.parse().ok()).is_some_and(f64::is_finite)
 }
 
 fn dashboard_queries() -> Vec<String> {
@@ -108,7 +116,7 @@ async fn every_query_of_the_dashboard_has_an_answer() {
     for query in queries {
         eventually(&query, || async {
             get(cluster.nodes[0].http, "/file").await.unwrap();
-            !prometheus.query(&query).await.is_empty()
+            prometheus.query(&query).await.iter().any(is_number)
         })
         .await;
     }

@@ -112,7 +112,7 @@ fn age(waiting: Option<&Waiting>) -> f64 {
 
 fn buckets(latencies: &Latencies) -> Vec<(f64, u64)> {
     let ends = (0..BUCKETS - 1).map(|bucket| Latencies::end_of(bucket).as_secs_f64());
-    ends.chain([f64::MAX]).zip(latencies.0).collect()
+    ends.chain([f64::INFINITY]).zip(latencies.0).collect()
 }
 
 /// Returns the labels of a metric, if it is one of these.

@@ -21,7 +21,7 @@ const BUCKETS: u16 = 12;
 pub(super) struct Histogram(Arc<([AtomicU64; BUCKETS as usize + 1], AtomicU64)>);
 
 fn bounds() -> impl Iterator<Item = f64> {
-    exponential_buckets(0.000_5, 3.0, BUCKETS).chain([f64::MAX])
+    exponential_buckets(0.000_5, 3.0, BUCKETS).chain([f64::INFINITY])
 }
 
 impl Histogram {
