@@ -114,6 +114,9 @@ pub struct Explanation {
     pub nodes: Vec<NodeReport>,
     /// Live nodes that did not respond.
     pub silent: Vec<Unanswered>,
+    /// For a package of a mirror: its held keys, each of which is placed by itself. The other fields describe one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<Listed>,
 }
 
 impl From<explain::Explanation> for Explanation {
@@ -127,6 +130,7 @@ impl From<explain::Explanation> for Explanation {
             places: documents(places),
             nodes: documents(nodes),
             silent: documents(silent),
+            keys: Vec::new(),
         }
     }
 }

@@ -7,8 +7,8 @@ use std::{
 
 use clap::Args;
 use datad_gossip::{
-    api::{Data, Explanation, Location, NodeReport},
-    key::{NodeName, Zone},
+    api::{Data, Explanation, Holding, Location, NodeReport},
+    key::{Key, NodeName, Zone},
 };
 
 use super::{
@@ -65,6 +65,17 @@ fn row(report: &NodeReport) -> [String; 7] {
     ]
 }
 
+/// Formats a table with a row for each holder of each key.
+fn holdings<'a>(keys: impl Iterator<Item = (&'a Key, &'a Vec<Holding>)>) -> String {
+    let mut table = Table::new(&["key", "node", "state"]);
+    for (key, holders) in keys {
+        for holding in holders {
+            table.row([key.to_string(), holding.node.to_string(), holding.state.to_string()]);
+        }
+    }
+    table.text()
+}
+
 async fn explain(locate: &Locate) -> Result<(), Failure> {
     let path = format!("locate/{}", locate.key.path);
     let document = locate.ask.endpoint.get(&path, &[("explain", "true")]).await?;
@@ -82,6 +93,9 @@ async fn explain(locate: &Locate) -> Result<(), Failure> {
             nodes.row(row(node));
         }
         parts.push(nodes.text());
+        if !found.keys.is_empty() {
+            parts.push(holdings(found.keys.iter().map(|listed| (&listed.key, &listed.holders))));
+        }
         parts.extend(found.silent.iter().map(|silent| format!("{} did not respond: {}", silent.node, silent.reason)));
         let rings: BTreeSet<u64> = found.nodes.iter().map(|node| node.ring).collect();
         if rings.len() > 1 {
@@ -111,14 +125,8 @@ pub(super) async fn locate(locate: &Locate) -> Result<(), Failure> {
         });
         let head = Table::of_pairs(pairs.into_iter().chain(children)).text();
         if !location.keys.is_empty() {
-            let mut table = Table::new(&["key", "node", "state"]);
             let others = location.keys.iter().map(|listed| (&listed.key, &listed.holders));
-            for (key, holders) in [(&location.key, &location.holders)].into_iter().chain(others) {
-                for holding in holders {
-                    table.row([key.to_string(), holding.node.to_string(), holding.state.to_string()]);
-                }
-            }
-            return format!("{head}\n\n{}", table.text());
+            return format!("{head}\n\n{}", holdings([(&location.key, &location.holders)].into_iter().chain(others)));
         }
         if location.holders.is_empty() {
             return format!("{head}\n\nNo node holds this key; the first request will fetch it.");

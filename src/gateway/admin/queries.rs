@@ -18,7 +18,7 @@ use crate::gateway::metrics::{CONTENT_TYPE, PLAIN_CONTENT_TYPE, as_plain_text};
 use crate::{
     api,
     app::inspect::Audience,
-    client::{Condition, KeyEntry},
+    client::{Client, Condition, KeyEntry},
     core::{
         catalog::{KeyPattern, is_pattern},
         registry::HoldingState,
@@ -33,7 +33,7 @@ use crate::{
     },
     key::Key,
     operations::{self, key_sets},
-    provider::Block,
+    provider::{Block, Mount},
 };
 
 const KEYS_DEFAULT: usize = 1_000;
@@ -230,7 +230,7 @@ pub(super) async fn locate(
 ) -> Result<Response, Problem> {
     if explain {
         let _permit = state.admin_limits.explanations.acquire().await?;
-        return Ok(json_response(api::Explanation::from(state.client.explain(&key).await)));
+        return Ok(json_response(explanation(&state, &key).await));
     }
     let client = &state.client;
     let has_wildcards = is_pattern(&key);
@@ -243,12 +243,25 @@ pub(super) async fn locate(
     };
     let is_listed =
         |child: &&Key| (has_wildcards || state.transport.mount_of(child).is_some()) && Block::parse(child).is_none();
-    let entry = |key: &Key| {
-        api::Listed::from(KeyEntry { key: key.clone(), holders: client.holders(key), reason: None, bytes: None })
-    };
-    let keys = children.iter().filter(is_listed).take(KEYS_DEFAULT).map(entry).collect();
+    let keys = children.iter().filter(is_listed).take(KEYS_DEFAULT).map(|key| with_holders(client, key)).collect();
     let children = api::Children::count(children.iter().map(|child| state.client.nodes_for_key(child)));
     Ok(json_response(api::Location { children, keys, ..state.client.locate(&key).into() }))
+}
+
+/// Explains `key`. The key of a package may have no copy itself, and then its index or another held key stands in for it.
+async fn explanation(state: &State, key: &Key) -> api::Explanation {
+    let client = &state.client;
+    let Some(Mount(mirror)) = state.transport.mount_of(key) else { return client.explain(key).await.into() };
+    let mut held = client.children(key).await;
+    held.retain(|child| Block::parse(child).is_none() && !client.holders(child).is_empty());
+    let stand_in = held.iter().min_by_key(|child| !mirror.is_mutable(child)).filter(|_| client.holders(key).is_empty());
+    let explained = client.explain(stand_in.unwrap_or(key)).await;
+    let keys = held.iter().take(KEYS_DEFAULT).map(|key| with_holders(client, key)).collect();
+    api::Explanation { keys, ..explained.into() }
+}
+
+fn with_holders(client: &Client, key: &Key) -> api::Listed {
+    KeyEntry { key: key.clone(), holders: client.holders(key), reason: None, bytes: None }.into()
 }
 
 #[cfg(feature = "metrics")]

@@ -143,3 +143,17 @@ async fn an_update_of_an_apt_mirror_leaves_earlier_generations_alone() {
         cluster.until_converged().await;
     }
 }
+
+#[tokio::test]
+async fn the_explanation_of_a_package_names_the_holders_of_its_keys() {
+    let origin = Registry::start().await;
+    let cluster = origin.cluster(1, "npm=URL", &[]).await;
+    let node = &cluster.nodes[0];
+    origin.publish("demo", "1.0.0", "one");
+    get(node.http, "/npm/demo/-/demo-1.0.0.tgz").await;
+    cluster.until_stored().await;
+    let explained = node.ask(&["locate", "npm/demo", "--explain"]).await.unwrap();
+    // The report about the index, and a row for each of the two keys.
+    assert_eq!(explained.matches(" ready").count(), 3, "{explained}");
+    assert!(explained.contains("npm/demo/demo-1.0.0.tgz"), "{explained}");
+}
