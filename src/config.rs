@@ -109,7 +109,7 @@ pub struct NodeConfig {
     /// How long a request waits for the origin to confirm that a copy is current. Default 3 s. After that, the copy counts as
     /// stale. This does not limit the update that follows if the origin reports a change.
     ///
-    /// With the default value, git listings and reads of partly held files wait until the origin has responded or failed. Any other
+    /// With the default value, requests for repositories, files and mirrors wait until the origin has responded or failed. Any other
     /// value applies to them too, as does [`NodeBuilder::validation_timeout`](crate::NodeBuilder::validation_timeout).
     #[serde(with = "humantime_serde")]
     pub validation_timeout: Duration,

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use clap::Args;
 use datad_gossip::{
     config::RefreshPolicy,
+    provider::StalePolicy,
     providers::{
         FilesConfig,
         mirror::{CacheRule, IndexFallback, MirrorConfig, MirrorKind},
@@ -18,7 +19,8 @@ use url::Url;
 pub(crate) struct HttpOptions {
     /// Mirror a package registry or web server below `/NAME/`, which defaults to `/KIND/`. KIND is pypi, npm, oci, hf,
     /// cargo, go, maven, conda, apt or files; see docs/mirrors.md. `'npm=URL min-age=3d exempt=@team/*'` holds back new
-    /// releases; see docs/control.md. With `fallback=held`, an outage leads clients to older versions that are held
+    /// releases; see docs/control.md. With `fallback=held`, an outage leads clients to older versions that are held. With
+    /// `stale=refuse`, it gives them an error instead of an old index or tag
     #[arg(long, alias = "mirrors", env = "DATAD_MIRROR", value_name = "[NAME:]KIND=URL", num_args = 1.., value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     #[serde(default, deserialize_with = "list_or_tables")]
@@ -47,6 +49,7 @@ pub(crate) struct MirrorSpec {
     min_age: Duration,
     exempt: Vec<String>,
     fallback: IndexFallback,
+    stale: StalePolicy,
 }
 
 /// The validated rules and the public URL.
@@ -114,6 +117,7 @@ impl HttpPolicy {
         (config.min_age, config.min_age_exempt) =
             mirror.map(|mirror| (mirror.min_age, mirror.exempt.clone())).unwrap_or_default();
         config.fallback = mirror.map(|mirror| mirror.fallback).unwrap_or_default();
+        config.stale = mirror.map(|mirror| mirror.stale).unwrap_or_default();
         config
     }
 }
@@ -138,6 +142,9 @@ impl MirrorSpec {
                 Some(("fallback", "last")) => config.fallback = IndexFallback::Last,
                 Some(("fallback", "held")) => config.fallback = IndexFallback::Held,
                 Some(("fallback", _)) => return Err(format!("{directive}: expected fallback=held or fallback=last")),
+                Some(("stale", "serve")) => config.stale = StalePolicy::Serve,
+                Some(("stale", "refuse")) => config.stale = StalePolicy::Refuse,
+                Some(("stale", _)) => return Err(format!("{directive}: expected stale=serve or stale=refuse")),
                 _ => others.push(directive),
             }
         }
@@ -150,6 +157,7 @@ impl MirrorSpec {
             min_age: config.min_age,
             exempt: config.min_age_exempt,
             fallback: config.fallback,
+            stale: config.stale,
         })
     }
 }
@@ -169,6 +177,7 @@ fn list_or_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
         max_age: Option<String>,
         deleted: Option<String>,
         fallback: Option<String>,
+        stale: Option<String>,
         #[serde(alias = "min-age")]
         min_age: Option<String>,
         #[serde(default)]
@@ -180,8 +189,9 @@ fn list_or_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
         let min_age = table.min_age.map(|age| format!(" min-age={}", age.replace(' ', ""))).unwrap_or_default();
         let exempt = String::from_iter(table.exempt.iter().map(|pattern| format!(" exempt={pattern}")));
         let fallback = table.fallback.map(|rule| format!(" fallback={rule}")).unwrap_or_default();
+        let stale = table.stale.map(|rule| format!(" stale={rule}")).unwrap_or_default();
         format!(
-            "{name}:{}={}{max_age}{deleted}{fallback}{min_age}{exempt}",
+            "{name}:{}={}{max_age}{deleted}{fallback}{stale}{min_age}{exempt}",
             table.kind.as_ref().unwrap_or(&name),
             table.url
         )

@@ -55,7 +55,7 @@ use crate::{
         forget, key_sets,
         pages::pages,
         sole_copies::keys_only_with,
-        update::{CONCURRENT_VARIANTS, UpdatedReplica, merged, update, update_at_least},
+        update::{CONCURRENT_VARIANTS, UpdatedReplica, end_absences, merged, update, update_at_least},
     },
     provider::{Admission, AtLeast, UpdateError},
     route_error::RouteError,
@@ -214,19 +214,31 @@ impl Client {
 
     /// Updates every replica of `key`: one holder fetches from the origin, regardless of cached failures, and the
     /// others copy from it. If no node holds the key, its first owner fetches it. Returns each node's result.
-    /// For a package of a mirror, it updates all held indexes, tags and variants.
+    /// For a package of a mirror, it updates all held indexes, tags and variants, and ends the cached absence of others.
     ///
     /// Cancelling stops the waiting, not the updates.
     ///
     /// # Errors
     /// The key could not be fetched, or the node that fetches it from the origin failed.
     pub async fn update(&self, key: &Key) -> Result<Vec<UpdatedReplica>, RouteError> {
-        let mut keys = key_sets::mutable_children(&self.shared.as_ref().into(), key).await;
-        if keys.is_empty() {
+        let keys = key_sets::mutable_children(&self.shared.as_ref().into(), key).await;
+        let ended = Box::pin(end_absences(&self.shared, key));
+        if keys.is_empty() && self.nodes_for_key(key).is_empty() {
+            // The fetch must find the absence ended, also at an upstream tier.
+            ended.await;
             return self.update_one(key).await;
         }
-        keys.extend((!self.nodes_for_key(key).is_empty()).then(|| key.clone()));
-        let updates = futures::stream::iter(keys).map(|key| async move { self.update_one(&key).await });
+        // An unreachable member delays that, and would meanwhile drop out of the holders that the result names.
+        futures::future::join(ended, Box::pin(self.update_held(key, keys))).await.1
+    }
+
+    /// Updates `key` if it is held, and its mutable `children`.
+    async fn update_held(&self, key: &Key, mut children: Vec<Key>) -> Result<Vec<UpdatedReplica>, RouteError> {
+        if children.is_empty() {
+            return self.update_one(key).await;
+        }
+        children.extend((!self.nodes_for_key(key).is_empty()).then(|| key.clone()));
+        let updates = futures::stream::iter(children).map(|key| async move { self.update_one(&key).await });
         merged(updates.buffered(CONCURRENT_VARIANTS).collect().await)
     }
 

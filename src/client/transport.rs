@@ -18,7 +18,7 @@ use tower::Service;
 use super::barrier::{Barrier, Unsaved};
 use crate::{
     key::{Key, KeyError},
-    provider::{self, Body, BoxError, Mount, MountError, RequestPlan},
+    provider::{self, Body, BoxError, Mount, MountError, RequestPlan, tier::LowerTier},
     request::{hit::from_memory, route},
     route_error::RouteError,
     runtime::{Names, Shared, usage::Outcome},
@@ -227,6 +227,7 @@ impl PathTransport {
         let (parts, body) = request.into_parts();
         if verbatim.is_some()
             && !provider::is_resumption(&parts.headers)
+            && !LowerTier::wants_digest(&parts)
             && mirror.is_unrestricted(&self.shared.lookup.policy.denied.load(), key)
             && let Some(response) = from_memory(&self.shared, *provider, key, &parts, *verbatim)
         {

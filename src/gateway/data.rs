@@ -82,7 +82,7 @@ pub(crate) async fn serve(
     let log = guards.log.as_deref();
     let routed = match LowerTier::parse(request.headers()) {
         None => internal_redirect::follow(request, |request| route(state, principal, log, request)).await,
-        Some(tier) => Box::pin(route_for_tier(state, principal, log, tier, request)).await,
+        Some(tier) => refusal::for_tier(Box::pin(route_for_tier(state, principal, log, tier, request)).await),
     };
     routed.inspect(|_| guards.permit = Some(permit)).unwrap_or_else(Problem::into_response)
 }
@@ -104,7 +104,7 @@ async fn route_for_tier(
         route(state, principal, log, request)
     });
     // This context applies to what the node passes through to its origin.
-    OriginCall::new(tier.chain.clone().with(id), tier.max_age).run(routed).await.0.map(refusal::for_tier)
+    OriginCall::new(tier.chain.clone().with(id), tier.max_age).run(routed).await.0
 }
 
 async fn route(

@@ -14,7 +14,10 @@ use crate::{
     core::{catalog::IntentError, membership::RemoveError},
     key::{Key, KeyError},
     operations::drain::Drained,
-    provider::MountError,
+    provider::{
+        MountError,
+        tier::{FailureCause, mark},
+    },
     route_error::{Attempt, RouteError},
     util::plural::counted,
 };
@@ -29,6 +32,9 @@ struct Contents {
     document: api::Problem,
     retry_after: Option<Duration>,
     headers: Vec<(header::HeaderName, &'static str)>,
+    /// See [`FailureCause::is_relayed`].
+    is_relayed: bool,
+    is_for_tier: bool,
 }
 
 impl Problem {
@@ -42,7 +48,14 @@ impl Problem {
             key: None,
             attempts: None,
         };
-        Self(Box::new(Contents { status, document, retry_after: None, headers: Vec::new() }))
+        Self(Box::new(Contents {
+            status,
+            document,
+            retry_after: None,
+            headers: Vec::new(),
+            is_relayed: false,
+            is_for_tier: false,
+        }))
     }
 
     pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
@@ -136,6 +149,12 @@ impl Problem {
         self
     }
 
+    /// Repeats the detail in the headers, where a lower tier finds it also after a HEAD request.
+    pub(crate) fn for_tier(mut self) -> Self {
+        self.0.is_for_tier = true;
+        self
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         self.0.status
     }
@@ -170,8 +189,8 @@ impl From<MountError> for Problem {
 impl From<RouteError> for Problem {
     fn from(error: RouteError) -> Self {
         let status = error.status();
-        let detail = error.to_string();
-        match &error {
+        let FailureCause { reason: detail, is_relayed } = FailureCause::of(&error);
+        let mut problem = match &error {
             RouteError::NotFound { key } => {
                 Self::new(status, "not-found", "The origin has no such key", detail).about(key)
             }
@@ -201,7 +220,9 @@ impl From<RouteError> for Problem {
             RouteError::Denied { key, .. } => Self::new(status, "denied", "The key is denied", detail).about(key),
             RouteError::Offline { key } => Self::new(status, "offline", "The cache is offline", detail).about(key),
             RouteError::Request(_) => Self::bad_request(detail),
-        }
+        };
+        problem.0.is_relayed = is_relayed;
+        problem
     }
 }
 
@@ -251,7 +272,7 @@ impl From<RemoveError> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Contents { status, document, retry_after, headers: own } = *self.0;
+        let Contents { status, document, retry_after, headers: own, is_relayed, is_for_tier } = *self.0;
         let body = serde_json::to_vec(&document).expect("a problem is plain data");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
@@ -261,6 +282,9 @@ impl IntoResponse for Problem {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(after) = retry_after {
             headers.insert(header::RETRY_AFTER, whole_seconds(after).into());
+        }
+        if is_for_tier {
+            mark(headers, Some(&FailureCause { reason: document.detail, is_relayed }));
         }
         for (name, value) in own {
             headers.append(name, HeaderValue::from_static(value));

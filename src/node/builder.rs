@@ -183,7 +183,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Replaces [`NodeConfig::validation_timeout`], and applies it to git listings and partly held files even if it is the default value.
+    /// Replaces [`NodeConfig::validation_timeout`], and applies it to repositories, files and mirrors even if it is the default value.
     /// They are then served as stale whenever the origin is slower than this.
     #[must_use]
     pub fn validation_timeout(mut self, timeout: Duration) -> Self {

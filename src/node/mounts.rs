@@ -16,6 +16,7 @@ use crate::{
     core::{
         membership::{Capability, OriginProblemKind},
         refresh::Verdict,
+        router::Wait,
     },
     key::{Key, NodeName},
     operations::{answers, blocks, key_sets, pull, survey::survey},
@@ -126,7 +127,14 @@ impl Cluster for Handle {
         let is_offline = shared.context.is_offline;
         let is_failing = is_offline || origins.has_fetch_failed(key) || origins.health().is_failing(now, &origin);
         let validation_timeout = shared.context.config.validation_wait();
-        OriginState { is_failing, is_offline, validation_timeout, wait: origins.brief_wait(key) }
+        let has_timeout = shared.context.long_wait == Wait::Brief;
+        OriginState { is_failing, is_offline, validation_timeout, wait: origins.brief_wait(key), has_timeout }
+    }
+
+    async fn until_fetch_fails(&self, key: &Key) {
+        if let Some(shared) = self.shared.upgrade() {
+            origin_verdict::until_fetch_fails(&shared, key).await;
+        }
     }
 
     async fn origin_verdict(&self, key: &Key) -> OriginVerdict {

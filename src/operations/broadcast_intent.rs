@@ -20,7 +20,7 @@ const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
 parts! {
     /// The parts of the node that a broadcast uses.
     pub(crate) struct Parts {
-        takes: context, lookup, peers;
+        takes: context, lookup, peers, routing;
         asks: catalog, updater;
     }
 }
@@ -110,6 +110,7 @@ pub(crate) async fn push_to(
 /// Ends the cached "not found" of matching keys on all reachable members; on the others it expires. This writes no record,
 /// because one for the pattern would replace its pin.
 pub(crate) async fn end_backoffs(parts: &Parts, pattern: &Key) {
+    parts.routing.tiers.note_update(pattern.clone());
     parts.updater.pinned(pattern.clone());
     let view = parts.lookup.view.snapshot();
     let others = view.members().filter(|it| it.name != parts.context.name && !it.observer && it.state.is_alive());

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use crate::{
     core::updater::truncate,
     provider::UpdateError,
+    request::suspicion,
     runtime::{Context, Shared, origin_watch::start_probe},
 };
 
@@ -28,7 +29,7 @@ const ORIGIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(crate) async fn self_check(shared: Arc<Shared>) {
-    tokio::join!(watch_disk(&shared), watch_origins(&shared));
+    tokio::join!(watch_disk(&shared), watch_origins(&shared), suspicion::spread(&shared));
 }
 
 async fn watch_disk(shared: &Shared) {

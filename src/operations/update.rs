@@ -6,9 +6,10 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::broadcast_intent::end_backoffs;
 use crate::{
     core::{
-        catalog::PendingMember,
+        catalog::{PendingMember, is_pattern},
         membership::MemberState,
         registry::HolderState,
         updater::{FETCH_MAX, OriginAccess},
@@ -63,6 +64,15 @@ pub(crate) async fn update(shared: &Arc<Shared>, key: &Key) -> Result<Vec<Update
             note_missed(&shared.as_ref().into(), key, &before, &updated).await;
             Ok(updated)
         }
+    }
+}
+
+/// Ends the cached absences of a mirror's `key` and of all below it, such as a tag that has just been pushed. No node holds those, so
+/// an update cannot find them.
+pub(crate) async fn end_absences(shared: &Shared, key: &Key) {
+    if shared.context.mount_of(key).is_some() {
+        let pattern = Key::new(format!("{key}*")).ok().filter(|_| !is_pattern(key));
+        end_backoffs(&shared.into(), pattern.as_ref().unwrap_or(key)).await;
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) const LOOP_CHECK: HeaderName = HeaderName::from_static("x-datad-loop-
 pub(crate) const REMOVED: HeaderName = HeaderName::from_static("x-datad-removed");
 /// Marks a stored object whose headers a 304 response has changed.
 pub(crate) const REVISED: HeaderName = HeaderName::from_static("x-datad-revised");
-/// The digest that the content of a split file must have.
+/// The digest that the content of a split file, or of one for a lower tier, must have.
 pub(crate) const DIGEST: HeaderName = HeaderName::from_static("x-datad-digest");
 /// In a request, demands a stored copy. In the response, has the SHA-256 of that whole copy.
 pub(crate) const SHA256: HeaderName = HeaderName::from_static("x-datad-sha256");
@@ -58,3 +58,11 @@ pub(crate) const EARLIER: HeaderName = HeaderName::from_static("x-datad-earlier"
 pub(crate) const DENIED: HeaderName = HeaderName::from_static("x-datad-denied");
 /// The package to which the origin has redirected a request, percent-encoded.
 pub(crate) const MOVED_TO: HeaderName = HeaderName::from_static("x-datad-moved-to");
+/// Marks each response to a lower tier.
+pub(crate) const TIER: HeaderName = HeaderName::from_static("x-datad-tier");
+/// The cause of an error, for a lower tier, percent-encoded.
+pub(crate) const REASON: HeaderName = HeaderName::from_static("x-datad-reason");
+/// Marks an error that concerns only the requested key, and neither the lower tier's token nor its rate.
+pub(crate) const RELAYED: HeaderName = HeaderName::from_static("x-datad-relayed");
+/// The request header by which a lower tier asks for [`DIGEST`] of a file that no index lists.
+pub(crate) const WANT_DIGEST: HeaderName = HeaderName::from_static("x-datad-want-digest");

@@ -343,6 +343,12 @@ pub trait Provider: Send + Sync + 'static {
         self.inner().map_or(Freshness::Any, |inner| inner.freshness(key, request, body))
     }
 
+    /// Returns whether requests for `key` wait until its check is answered or has failed. Only files and mirrors do.
+    #[doc(hidden)]
+    fn awaits_checks(&self, key: &Key) -> bool {
+        self.inner().is_some_and(|inner| inner.awaits_checks(key))
+    }
+
     /// Compares the local copy with the origin by a cheap request, and changes nothing.
     ///
     /// The node calls this when a request exceeds its [maximum age](Freshness::MaxAge), and runs [`Provider::update`]

@@ -215,8 +215,10 @@ pub(crate) struct OriginState {
     pub(crate) is_failing: bool,
     pub(crate) is_offline: bool,
     pub(crate) validation_timeout: Duration,
-    /// How long a request waits before it gets the origin's last answer. After a failure, that is shorter.
+    /// How long a request waits before it is overdue. After a failure, that is shorter.
     pub(crate) wait: Duration,
+    /// Whether the operator lets an overdue request have the origin's last answer.
+    pub(crate) has_timeout: bool,
 }
 
 /// The end of a wait for a silent origin.
@@ -328,6 +330,9 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Waits until the origin has answered a check of the held `key`, or has failed.
     async fn origin_verdict(&self, key: &Key) -> OriginVerdict;
+
+    /// Completes when the request for `key`, which is not held, counts as failed although it goes on. Cancel safe.
+    async fn until_fetch_fails(&self, key: &Key);
 
     /// Waits until the rate limits allow a short origin request outside of an update.
     async fn pace(&self, key: &Key) -> Result<(), UpdateError>;

@@ -8,6 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use http_body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
 
@@ -62,6 +66,23 @@ impl SilenceClock {
         body(TimedBody { clock: self, content })
     }
 
+    /// As [`Self::time_body`], for a download that another call has begun.
+    pub(crate) fn time_stream<T: Send + 'static>(self, mut chunks: BoxStream<'static, T>) -> BoxStream<'static, T> {
+        let timed = stream::poll_fn(move |context| {
+            let polled = chunks.poll_next_unpin(context);
+            self.note_poll(&polled);
+            polled
+        });
+        timed.boxed()
+    }
+
+    fn note_poll<T>(&self, polled: &Poll<T>) {
+        match polled {
+            Poll::Pending => self.note_waiting(),
+            Poll::Ready(_) => self.note_received(),
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no panic under this lock")
     }
@@ -81,10 +102,7 @@ impl http_body::Body for TimedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let polled = Pin::new(&mut self.content).poll_frame(context);
-        match polled {
-            Poll::Pending => self.clock.note_waiting(),
-            Poll::Ready(_) => self.clock.note_received(),
-        }
+        self.clock.note_poll(&polled);
         polled
     }
 

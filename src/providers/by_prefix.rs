@@ -312,6 +312,10 @@ impl Provider for ByPrefix {
         self.of(key).freshness(key, request, body)
     }
 
+    fn awaits_checks(&self, key: &Key) -> bool {
+        self.of(key).awaits_checks(key)
+    }
+
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
         self.of(key).validate(key).await
     }

@@ -19,13 +19,14 @@ use super::{
 use crate::{
     core::{
         registry::HolderState,
-        router::{StaleReason, Wait, needs_validation},
+        router::{StaleReason, needs_validation},
     },
     key::Key,
     provider::{
         self, AT_LEAST, AtLeast, Body, CacheOutcome, Freshness, ServedBy, ToHandler, VALIDATION,
         expiry::{ANY_AGE, Lifetime},
         header_names::{MAX_AGE, SPLIT},
+        tier::is_confirmed_within,
         version_in,
     },
     route_error::RouteError,
@@ -77,9 +78,9 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
         // A failed precondition lacks the headers that give its lifetime.
         let limit = if response.status().is_client_error() { Some(Duration::ZERO) } else { age::client_limit(&parts) };
         let expired = needs_validation(lifetime, limit, &copy);
-        if (expired.is_some() || !copy.is_fetched)
-            && completeness::is_partial(shared, key, lifetime, response.headers())
-        {
+        // What an upstream tier has just sent may be as old as its own copy.
+        let is_current = copy.is_fetched && is_confirmed_within(copy.own(), began.elapsed());
+        if (expired.is_some() || !is_current) && completeness::is_partial(shared, key, lifetime, response.headers()) {
             response = serve_partial(shared, key, &parts, response).boxed().await?;
             copy = age::of_response(shared, key, began, &mut response);
         } else if let Some(max_age) = expired {
@@ -150,12 +151,11 @@ enum Recheck {
 async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, recheck: Option<Recheck>) -> Routed {
     let mut router = Router::new(shared.clone(), key.clone(), Request::from_parts(parts.clone(), body)).await?;
     if let Some(recheck) = recheck {
-        let (max_age, serve_stale, wait) = match recheck {
-            Recheck::Expired(max_age) => (max_age, ServeStale::IfUpdateFails, Wait::Brief),
-            Recheck::Partial => (Duration::ZERO, ServeStale::IfCheckFails, shared.context.long_wait),
+        let (max_age, serve_stale) = match recheck {
+            Recheck::Expired(max_age) => (max_age, ServeStale::IfUpdateFails),
+            Recheck::Partial => (Duration::ZERO, ServeStale::IfCheckFails),
         };
         router.policy.max_age = Some((max_age, serve_stale));
-        router.policy.wait = wait;
         router.parts.headers.insert(MAX_AGE, u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX).into());
     }
     if let Some(response) = router.try_local() {

@@ -20,12 +20,16 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::{origin_check::until_overdue, scoped_update, served_early, stale_warning, validator::validate_here};
+use super::{
+    origin_check::{ProbeNext, until_overdue},
+    scoped_update, served_early, stale_warning,
+    validator::{Hedge, validate_here},
+};
 use crate::{
     core::{
         placement::FAILOVERS_MAX,
         registry::HolderState,
-        router::{Awaits, StaleReason, Validated},
+        router::{Awaits, StaleReason, Validated, Wait},
         updater::{Elsewhere, NodeFault, OriginAccess},
     },
     key::{Key, NodeName},
@@ -36,7 +40,7 @@ use crate::{
             calls::{self, FetchKind},
         },
     },
-    provider::{UpdateError, UpdateReason},
+    provider::{Scope, UpdateError, UpdateReason},
     runtime::{
         Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest, validations::ValidationTerms,
     },
@@ -150,13 +154,14 @@ impl<'a> Failover<'a> {
     async fn first_answered(
         &self,
         nodes: Vec<NodeName>,
-        terms: &ValidationTerms,
+        scope: &Scope,
+        wait: Wait,
     ) -> Result<NodeName, Vec<StaleReason>> {
         let mut replies = FuturesUnordered::new();
         for node in nodes {
             replies.push(async move {
                 self.give_copy(&node).await;
-                let call = calls::AskOrigin { key: self.key.clone(), scope: terms.scope.clone(), wait: terms.wait };
+                let call = calls::AskOrigin { key: self.key.clone(), scope: scope.clone(), wait };
                 (self.try_call(&node, call).await, node)
             });
         }
@@ -174,7 +179,7 @@ impl<'a> Failover<'a> {
 
     /// Moves an overdue validation to a node whose check is answered sooner.
     async fn hedge(&self, shared: &Shared, terms: &ValidationTerms) -> Option<Validated> {
-        let node = self.first_answered(self.next_nodes(NodeFault::Route), terms).await.ok()?;
+        let node = self.first_answered(self.next_nodes(NodeFault::Route), &terms.scope, terms.wait).await.ok()?;
         // If this node has its answer by now, both would download the change.
         until_overdue(shared, &(self.key.clone(), terms.scope.clone())).await;
         let validated = self.validate(NodeFault::Route, vec![node], terms, self.deadline).await;
@@ -186,7 +191,7 @@ impl<'a> Failover<'a> {
         let denied = Validated::Stale(StaleReason::Denied);
         let mut others = self.holders();
         others.retain(|node| node != self.lookup.view.load().me());
-        let failures = match self.first_answered(others, terms).await {
+        let failures = match self.first_answered(others, &terms.scope, terms.wait).await {
             Ok(node) => {
                 return self.validate(NodeFault::Local, vec![node], terms, self.deadline).await.unwrap_or(denied);
             }
@@ -252,7 +257,9 @@ impl<'a> Failover<'a> {
 pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &ValidationTerms) -> Result<Validated, Rejection> {
     let limit = shared.context.config.request_patience;
     let failover = Failover::new(shared, key, FetchKind::Refresh, Instant::now() + limit);
-    let own = validate_here(shared, key, terms, Some(Box::pin(failover.hedge(shared, terms)))).await?;
+    let hedge =
+        Hedge { validate: Box::pin(failover.hedge(shared, terms)), probe: probe_next(shared, key, &terms.scope) };
+    let own = validate_here(shared, key, terms, Some(hedge)).await?;
     let scoped = shared.context.provider.as_ref().and_then(|provider| provider.scoped(key));
     let outcome = match (own, scoped.map(|scoped| scoped.denial_grace())) {
         (Validated::Stale(StaleReason::Denied), Some(grace)) => Box::pin(failover.after_denial(terms, grace)).await,
@@ -269,6 +276,19 @@ pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &Validation
     };
     stale_warning::record(shared, key, &outcome);
     Ok(Box::pin(refuse_older_tip(shared, key, terms, &outcome)).await.unwrap_or(outcome))
+}
+
+/// Returns a function that lets the nodes which would take over the validation of `key` ask its origin. Their checks outlive it.
+fn probe_next(shared: &Arc<Shared>, key: &Key, scope: &Scope) -> ProbeNext {
+    let asked = (shared.clone(), key.clone(), scope.clone());
+    Arc::new(move || {
+        let (shared, key, scope) = asked.clone();
+        Box::pin(async move {
+            let deadline = Instant::now() + shared.context.config.request_patience;
+            let failover = Failover::new(&shared, &key, FetchKind::Refresh, deadline);
+            let _ = failover.first_answered(failover.next_nodes(NodeFault::Route), &scope, Wait::Verdict).await;
+        })
+    })
 }
 
 /// Fails a stale listing that would take a reference back for a client that has fetched its new tip.

@@ -27,13 +27,16 @@
 //!
 //! The decisions are in `core/router`. A request reads snapshots, and waits for an actor only if data must be fetched. If the local
 //! data turns out to be missing or damaged, `correct_claim` and `refetch_lost_version` start the repair. A fetch or validation
-//! that fails for a reason of the node's own goes through `failover`. A request from a lower tier passes `loop_check` before either.
+//! that fails for a reason of the node's own goes through `failover`. A request from a lower tier passes `loop_check` before either,
+//! and may end the `backoffs` of its key.
 //! What a client gets of a repository before a copy has it becomes a `pending_fetch`, and `absence` asks again for what its origin has lacked.
 //! `zone_reads` reports the reads that left the zone.
+//! A silent origin raises a `suspicion` on all members, and `origin_verdict` asks them whether it has failed.
 
 mod absence;
 mod age;
 mod attempt;
+pub(crate) mod backoffs;
 pub(crate) mod blocks;
 pub(crate) mod correct_claim;
 pub(crate) mod derived;
@@ -72,6 +75,7 @@ mod served_early;
 pub(crate) mod service;
 mod stale_warning;
 mod stall_probe;
+pub(crate) mod suspicion;
 #[cfg(test)]
 mod tests;
 mod unstored;

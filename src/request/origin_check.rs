@@ -1,7 +1,7 @@
 //! Compares this node's copy of a key with its origin.
 //!
-//! Invariants: for each key and scope, one check runs and at most one is queued. A check runs in a task of its own, so its clock
-//! outlives the client. One that has failed by its silence makes way for the next, and continues in the background.
+//! Requests share [checks](crate::runtime::running_checks). A check runs in a task of its own, so its clock outlives the client. One that
+//! has failed by its silence, or whose origin is down, makes way for the next and continues in the background.
 
 use std::{
     future::pending,
@@ -18,6 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, error, warn};
 
+use super::blocks::completeness;
 use crate::{
     core::{
         membership::Capability,
@@ -34,6 +35,7 @@ use crate::{
     runtime::{
         Shared,
         origin_watch::{self, CHECK_TIMEOUT, SLOW_ERROR},
+        running_checks::Seat,
         validations::{Checked, Comparison},
     },
 };
@@ -41,10 +43,18 @@ use crate::{
 /// Fetches a change that no request waits for any more.
 pub(super) type LateUpdate = Arc<dyn Fn(Option<DataVersion>) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// Lets the nodes that would take over a validation ask the origin too.
+pub(super) type ProbeNext = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 #[derive(Clone)]
 pub(super) enum CheckPurpose {
-    /// It joins only a check that starts after this one was requested.
-    Validation(LateUpdate),
+    Validation {
+        update: LateUpdate,
+        /// It joins a running check that began within this time.
+        accepts: Duration,
+        /// Only the first holder that a request asks has this.
+        probe_next: Option<ProbeNext>,
+    },
     /// It finds out whether the origin answers. It joins a running check, and updates nothing.
     Probe,
 }
@@ -61,6 +71,14 @@ pub(super) struct OriginCheck {
     pub(super) purpose: CheckPurpose,
 }
 
+/// The circumstances in which a check starts.
+#[derive(Clone, Copy)]
+struct Start {
+    had_failed: bool,
+    /// Whether another check of the key is running.
+    overlaps: bool,
+}
+
 impl OriginCheck {
     /// Returns the result of the shared check. If the caller leaves, a check that it has started continues.
     pub(super) async fn join(&self) -> Checked {
@@ -74,30 +92,47 @@ impl OriginCheck {
     }
 
     async fn run_for(self, mut caller: oneshot::Sender<Checked>) {
-        let checks = &self.shared.routing.validations.checks;
-        let subject = self.subject();
+        let seat = self.enter();
         let started = OnceLock::new();
         let run = Box::pin(async {
             let _ = started.set(());
-            self.run().await
+            self.run(&seat).await
         });
-        let joined = match self.purpose {
-            CheckPurpose::Validation(_) => checks.join_next(&subject, run).boxed(),
-            CheckPurpose::Probe => checks.join_running(&subject, run).boxed(),
-        };
         let abandoned = async {
             caller.closed().await;
             if started.get().is_some() {
+                Box::pin(self.hedge_without_caller()).await;
                 pending::<()>().await;
             }
         };
         let checked = tokio::select! {
             biased;
-            checked = joined => checked,
+            checked = seat.join(run) => checked,
             () = abandoned => return,
         };
+        drop(seat);
         if caller.send(checked).is_err() {
             self.update_late(checked).await;
+        }
+    }
+
+    fn enter(&self) -> Seat<'_, Checked> {
+        let accepts = match self.purpose {
+            CheckPurpose::Validation { accepts, .. } => accepts,
+            CheckPurpose::Probe => Duration::MAX,
+        };
+        // The listings of a repository must stay in order.
+        let may_overlap = self.wait == Wait::Verdict && !self.shared.context.is_repository(&self.key);
+        self.shared.routing.validations.checks.enter(&self.subject(), self.now(), accepts, may_overlap)
+    }
+
+    /// Starts the clocks of the next holders as the caller would have, so that its retry does not wait for them.
+    async fn hedge_without_caller(&self) {
+        if self.wait == Wait::Verdict
+            && let CheckPurpose::Validation { probe_next: Some(probe_next), .. } = &self.purpose
+        {
+            until_overdue(&self.shared, &self.subject()).await;
+            probe_next().await;
         }
     }
 
@@ -105,28 +140,34 @@ impl OriginCheck {
     ///
     /// After a known failure, a check waits no longer than a healthy origin would take, and only an occasional one continues as a probe.
     /// The others are skipped, unless their client cannot tell a stale response: it may have pushed to an origin that is just back.
-    async fn run(&self) -> Checked {
+    async fn run(&self, seat: &Seat<'_, Checked>) -> Checked {
         let routing = &self.shared.routing;
         let subject = self.subject();
-        let has_failed = routing.origins.has_failed(&subject);
-        let may_continue = !has_failed || routing.origins.admit_probe(&self.key);
-        if !may_continue && (self.wait == Wait::Brief || self.is_probe()) {
+        let had_failed = routing.origins.has_failed(&subject);
+        let may_continue = !had_failed || routing.origins.admit_probe(&self.key);
+        let must_try = had_failed && self.hides_staleness().await;
+        if !may_continue && !must_try {
             return Err(StaleReason::Unavailable);
         }
         self.pace().await.inspect_err(|reason| routing.validations.count(Err(*reason)))?;
         let responded = CancellationToken::new();
         let failed = CancellationToken::new();
-        let mut check = self.clone().watched(has_failed, responded.clone(), failed.clone()).boxed();
+        let start = Start { had_failed, overlaps: seat.overlaps() };
+        let mut check = self.clone().watched(start, responded.clone(), failed.clone()).boxed();
         let given_up = async {
-            if has_failed { sleep(routing.origins.recovery_wait(&self.key)).await } else { failed.cancelled().await }
+            if !had_failed {
+                failed.run_until_cancelled(origin_watch::until_failed(&routing.origins, &subject)).await;
+            } else if must_try || self.may_wait_for_recovery() {
+                sleep(routing.origins.recovery_wait(&self.key)).await;
+            }
         };
-        routing.validations.begin_check(subject.clone(), self.now(), responded.clone());
+        seat.begin_check(self.now(), responded.clone());
         let checked = tokio::select! {
             biased;
             checked = &mut check => Some(checked),
             Some(()) = responded.run_until_cancelled(given_up) => None,
         };
-        routing.validations.end_check(&subject);
+        seat.end_check();
         if let Some(checked) = checked {
             return checked;
         }
@@ -137,13 +178,31 @@ impl OriginCheck {
         Err(StaleReason::Unavailable)
     }
 
+    /// Returns whether the client cannot tell a stale response, as with a git listing or a range of a partly held file.
+    async fn hides_staleness(&self) -> bool {
+        let Self { shared, key, .. } = self;
+        self.wait == Wait::Verdict
+            && !self.is_probe()
+            && (shared.context.is_repository(key) || completeness::lacks_blocks(shared, key).await)
+    }
+
+    /// Rations the waits for an origin that is known to fail, so that they cost a client as little on many nodes as on one.
+    fn may_wait_for_recovery(&self) -> bool {
+        if self.wait == Wait::Brief || self.is_probe() {
+            return true;
+        }
+        let members = self.shared.lookup.view.load().alive().filter(|member| !member.observer).count();
+        self.is_first() && self.shared.routing.origins.admit_wait(&self.key, members)
+    }
+
     /// Runs the check, and cancels `failed` if the origin stays silent.
-    async fn watched(self, had_failed: bool, responded: CancellationToken, failed: CancellationToken) -> Checked {
+    async fn watched(self, start: Start, responded: CancellationToken, failed: CancellationToken) -> Checked {
+        let Start { had_failed, overlaps } = start;
         let Self { shared, key, .. } = &self;
         let routing = &shared.routing;
         let clock = SilenceClock::continuous();
         let began = self.now();
-        let mut check = Box::pin(self.compare(&clock, &responded));
+        let mut check = Box::pin(self.compare(&clock, &responded, overlaps));
         // A request that an outage has swallowed says nothing once that is over.
         let counts = || !had_failed || routing.origins.has_failed(&self.subject());
         tokio::select! {
@@ -168,15 +227,15 @@ impl OriginCheck {
         check.await
     }
 
-    /// Asks the origin, and hands a response with new content to an update.
-    async fn compare(&self, clock: &SilenceClock, responded: &CancellationToken) -> Checked {
+    /// Asks the origin, and hands a response with new content to an update. Only one check of a key can do that at a time.
+    async fn compare(&self, clock: &SilenceClock, responded: &CancellationToken, overlaps: bool) -> Checked {
         let Self { shared, provider, key, .. } = self;
         let slot = Slot::default();
         let call = shared.routing.tiers.origin_call(key, Some(self.max_age)).with_clock(clock.clone());
         let call = call.with_responded(responded.clone()).with_handover(Some(slot.clone()));
         let limit = CHECK_TIMEOUT.max(shared.context.config.request_patience);
         let asked = timeout(limit, Box::pin(self.ask(call)));
-        let (checked, download) = if self.scope.is_all() && !self.is_probe() {
+        let (checked, download) = if self.scope.is_all() && !self.is_probe() && !overlaps {
             shared.routing.validations.handovers.validate(key, &slot, asked).await
         } else {
             (asked.await, None)
@@ -186,12 +245,22 @@ impl OriginCheck {
         // The download is as old as this check, so later requests must not join its update. They wait for the next check.
         if download.is_some()
             && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
-            && let Ok(Ensured::Ready(_)) = shared.ports.updater.refresh_changed(key.clone()).await
+            && self.download().await
             && let Ok(Ok(version)) = timeout(shared.context.config.validation_timeout, provider.version(key)).await
         {
             *target = Some(version.unwrap_or_default());
         }
         checked
+    }
+
+    /// Runs the update that takes over the response. Returns whether it has succeeded, without waiting for one that has stalled.
+    async fn download(&self) -> bool {
+        let Self { shared, key, .. } = self;
+        tokio::select! {
+            biased;
+            updated = shared.ports.updater.refresh_changed(key.clone()) => matches!(updated, Ok(Ensured::Ready(_))),
+            () = origin_watch::until_stalled(&shared.routing.origins, key) => false,
+        }
     }
 
     async fn ask(&self, call: OriginCall) -> Checked {
@@ -218,7 +287,7 @@ impl OriginCheck {
         if let (Validation::Unchanged(version), Ok(age)) = (validation, age) {
             state.confirm_scope(self.subject(), (version, started, age));
         }
-        let checked = Ok(Comparison { validation, max_age: self.max_age, age });
+        let checked = Ok(Comparison { validation, began: started, max_age: self.max_age, age });
         state.count(checked);
         checked
     }
@@ -255,7 +324,7 @@ impl OriginCheck {
     }
 
     async fn update_late(&self, checked: Checked) {
-        if let CheckPurpose::Validation(update) = &self.purpose
+        if let CheckPurpose::Validation { update, .. } = &self.purpose
             && let Ok(Comparison { validation: Validation::Changed(target), .. }) = checked
         {
             update(target).await;
@@ -280,6 +349,11 @@ impl OriginCheck {
         matches!(self.purpose, CheckPurpose::Probe)
     }
 
+    /// Returns whether this holder is the first that the request has asked.
+    fn is_first(&self) -> bool {
+        matches!(self.purpose, CheckPurpose::Validation { probe_next: Some(_), .. })
+    }
+
     fn subject(&self) -> Subject {
         (self.key.clone(), self.scope.clone())
     }
@@ -292,7 +366,7 @@ impl OriginCheck {
 /// Completes when the running check of `subject` has been unanswered for the validation timeout. Cancel safe.
 pub(super) async fn until_overdue(shared: &Shared, subject: &Subject) {
     loop {
-        let waited = shared.routing.validations.unanswered_for(subject, shared.context.uptime());
+        let waited = shared.routing.validations.checks.unanswered_for(subject, shared.context.uptime());
         let left = shared.context.config.validation_wait().saturating_sub(waited);
         if left.is_zero() {
             return;

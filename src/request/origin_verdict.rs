@@ -53,7 +53,7 @@ async fn ask(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Result<Option<
 }
 
 /// Waits until the node that fetches `key` counts it as failed, and returns that node. Cancel safe.
-pub(super) async fn until_fetch_fails(shared: &Shared, key: &Key) -> NodeName {
+pub(crate) async fn until_fetch_fails(shared: &Shared, key: &Key) -> NodeName {
     loop {
         sleep(RECOVERY_WAIT).await;
         if let Some(node) = fetching(shared, key).or_else(|| shared.lookup.leader(key))

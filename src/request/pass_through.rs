@@ -111,7 +111,7 @@ async fn read(
 ) -> Result<Option<Response<Body>>, UpdateError> {
     let (Some(provider), origins) = (&shared.context.provider, &shared.routing.origins) else { return Ok(None) };
     let permit = admit(shared, key, Cost::Download).await?;
-    let LowerTier { chain, max_age } = LowerTier::of(&request).cloned().unwrap_or_default();
+    let LowerTier { chain, max_age, .. } = LowerTier::of(&request).cloned().unwrap_or_default();
     let call = OriginCall::new(chain.with(shared.routing.tiers.id), max_age).for_request(&request).bypassing();
     request.extensions.insert(PassThrough);
     match call.clone().run(provider.serve(key, Request::from_parts(request, body))).await {

@@ -7,7 +7,7 @@ use http::{HeaderMap, request::Parts};
 use super::age::client_limit;
 use crate::{
     core::{
-        router::{CopyAge, Requirement, Wait, needs_validation},
+        router::{CopyAge, Requirement, needs_validation},
         updater::Consumer,
     },
     key::Key,
@@ -28,7 +28,6 @@ pub(super) struct RequestPolicy {
     /// Whether it may go to another node after one that refused it.
     pub(super) may_fail_over: bool,
     pub(super) max_age: Option<(Duration, ServeStale)>,
-    pub(super) wait: Wait,
 }
 
 /// When a copy that is too old is served all the same, marked as stale.
@@ -68,11 +67,10 @@ impl RequestPolicy {
                 is_idempotent: message.may_repeat,
                 may_fail_over: true,
                 max_age: None,
-                wait: Wait::Brief,
             };
         }
         let is_idempotent = provider.map_or(request.method.is_idempotent(), |provider| provider.is_idempotent(request));
-        Self { target: Target::Provider, is_idempotent, may_fail_over: is_idempotent, max_age: None, wait: Wait::Brief }
+        Self { target: Target::Provider, is_idempotent, may_fail_over: is_idempotent, max_age: None }
     }
 
     /// Adds the maximum age that the provider and the client demand.

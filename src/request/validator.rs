@@ -1,7 +1,7 @@
 //! Validates this node's copy of a key against its origin, and updates it if the origin has changed. A git listing does not wait for
 //! that update.
 //!
-//! Invariants: a request joins only a check that starts after it arrived. An unchanged key causes no write, no claim and no copy.
+//! Invariants: a request joins only a check that began within its maximum age. An unchanged key causes no write, no claim and no copy.
 //! The validation timeout may end a client's wait, but says nothing about the origin. The check continues, and updates the key.
 
 use std::{
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     age,
-    origin_check::{CheckPurpose, OriginCheck, until_overdue},
+    origin_check::{CheckPurpose, OriginCheck, ProbeNext, until_overdue},
     scoped_update, served_early,
 };
 use crate::{
@@ -32,6 +32,7 @@ use crate::{
     },
     runtime::{
         Shared,
+        origin_watch::until_stalled,
         validations::{Checked, Comparison, KeyPart, Ticket, ValidationTerms},
     },
 };
@@ -39,8 +40,13 @@ use crate::{
 /// How often a check looks whether a forgotten mirror has been removed.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Asks other nodes once this node's check is overdue, and returns their result if they do better.
-type Hedge<'a> = BoxFuture<'a, Option<Validated>>;
+/// How other nodes are asked once this node's check is overdue.
+pub(crate) struct Hedge<'a> {
+    /// Returns their result if they do better.
+    pub(super) validate: BoxFuture<'a, Option<Validated>>,
+    /// Takes its place if the request has ended by then.
+    pub(super) probe: ProbeNext,
+}
 
 /// Makes sure that the local copy of `key` is as current as `terms` demand. Cancel safe.
 ///
@@ -114,9 +120,10 @@ impl Validator {
         if let Some(fresh) = self.recent(max_age).await? {
             return Ok(fresh);
         }
+        let probe_next = hedge.as_ref().map(|hedge| hedge.probe.clone());
         let checked = tokio::select! {
             biased;
-            checked = self.join_check(max_age, wait) => checked,
+            checked = self.join_check(terms, arrival.at, probe_next) => checked,
             elsewhere = self.give_up(wait, hedge) => {
                 if let Some(validated) = elsewhere {
                     return Ok(validated);
@@ -139,7 +146,10 @@ impl Validator {
                 {
                     return Ok(Validated::Listed { version: self.version().await?, age_ms: millis(age) });
                 }
-                match (self.apply_change(arrival, target).await, age) {
+                let Some(applied) = self.unless_stalled(Box::pin(self.apply_change(arrival, target))).await else {
+                    return Ok(Validated::Stale(StaleReason::Unavailable));
+                };
+                match (applied, age) {
                     // A stale upstream tier may still have newer data than this node.
                     (_, Err(reason)) => Validated::Stale(reason),
                     (Ok(version), Ok(age)) => {
@@ -162,7 +172,7 @@ impl Validator {
                 if self.is_scoped() {
                     scoped_update::finished(&self.shared, key, KeyPart::Scope(self.scope.clone())).await;
                 } else if state.updates.is_running(key) {
-                    self.join_update().await;
+                    self.unless_stalled(Box::pin(self.join_update())).await;
                 }
                 Validated::Stale(reason)
             }
@@ -184,6 +194,15 @@ impl Validator {
         }
         served_early::record(shared, key, Unstored::listing(scope.clone())).await;
         true
+    }
+
+    /// Waits for `update`, unless the download of a mirror has failed by its silence. That goes on in the background.
+    async fn unless_stalled<T>(&self, update: BoxFuture<'_, T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            updated = update => Some(updated),
+            () = until_stalled(&self.shared.routing.origins, &self.key) => None,
+        }
     }
 
     async fn is_behind(&self) -> bool {
@@ -215,7 +234,7 @@ impl Validator {
         let subject = self.subject();
         until_overdue(&self.shared, &subject).await;
         if let Some(hedge) = hedge
-            && let Some(validated) = hedge.await
+            && let Some(validated) = hedge.validate.await
         {
             return Some(validated);
         }
@@ -280,16 +299,28 @@ impl Validator {
         })
     }
 
-    /// Joins the next check, and another one if that let an upstream tier respond with a copy that is too old for this request.
-    async fn join_check(&self, max_age: Duration, wait: Wait) -> Checked {
-        let this = self.clone();
-        let update = Arc::new(move |target| this.clone().update_late(target));
-        let check = self.check(max_age, wait, CheckPurpose::Validation(update));
+    /// Joins a check, and another one if that let an upstream tier respond with a copy that is too old for this request. The age in
+    /// the result is that at `arrived_at`.
+    async fn join_check(
+        &self,
+        terms: &ValidationTerms,
+        arrived_at: Duration,
+        probe_next: Option<ProbeNext>,
+    ) -> Checked {
+        let ValidationTerms { max_age, wait, .. } = *terms;
+        let mut accepts = if max_age.is_zero() || self.is_behind().await { Duration::ZERO } else { max_age };
         loop {
-            let found = check.join().await?;
-            if found.max_age <= max_age || !found.age.is_ok_and(|age| age > max_age) {
-                return Ok(found);
+            let this = self.clone();
+            let update = Arc::new(move |target| this.clone().update_late(target));
+            let purpose = CheckPurpose::Validation { update, accepts, probe_next: probe_next.clone() };
+            let found = self.check(max_age, wait, purpose).join().await?;
+            let head_start = arrived_at.saturating_sub(found.began);
+            let age = found.age.map(|age| age + head_start);
+            let is_as_strict = head_start.is_zero() && found.max_age <= max_age;
+            if is_as_strict || !age.is_ok_and(|age| age > max_age) {
+                return Ok(Comparison { age, ..found });
             }
+            accepts = Duration::ZERO;
         }
     }
 

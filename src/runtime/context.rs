@@ -42,7 +42,7 @@ pub(crate) struct Context {
     pub(crate) services: ServiceState,
     /// Whether the node must never contact an origin.
     pub(crate) is_offline: bool,
-    /// How long requests wait whose clients cannot tell a stale response: git listings, and reads of partly held files.
+    /// How long requests wait for the origin of a repository, a file or a mirror. Only an explicit validation timeout makes it brief.
     pub(crate) long_wait: Wait,
     /// Whether a repository's absence is checked again while it is cached. An explicit `not_found_ttl` turns that off.
     pub(crate) rechecks_absences: bool,
@@ -105,6 +105,21 @@ impl Context {
     /// Returns the mirror that `key` belongs to, if any.
     pub(crate) fn mount_of(&self, key: &Key) -> Option<&Mount> {
         self.provider.as_ref()?.mount_of(key)
+    }
+
+    /// Returns whether `key` is a repository.
+    pub(crate) fn is_repository(&self, key: &Key) -> bool {
+        self.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some())
+    }
+
+    /// See [`Provider::awaits_checks`].
+    pub(crate) fn awaits_checks(&self, key: &Key) -> bool {
+        self.provider.as_ref().is_some_and(|provider| provider.awaits_checks(key))
+    }
+
+    /// Returns how long a request waits for a check of `key`.
+    pub(crate) fn wait_for(&self, key: &Key) -> Wait {
+        if self.is_repository(key) || self.awaits_checks(key) { self.long_wait } else { Wait::Brief }
     }
 
     /// The settings that this node has to share with the others; none for an observer.

@@ -5,12 +5,15 @@
 use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use tokio::time::timeout;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{sleep, timeout},
+};
 use tracing::debug;
 
 use super::{origins::Origins, routing::Routing};
 use crate::{
-    core::router::{SILENCE_MAX, Subject},
+    core::router::{SILENCE_MAX, SUSPECT_AFTER, Subject},
     key::Key,
     provider::{Scope, UpdateError, silence::SilenceClock},
 };
@@ -22,11 +25,34 @@ pub(crate) const SLOW_ERROR: Duration = Duration::from_secs(5);
 
 /// How often the key of a failed fetch is probed while that fetch still hangs.
 const FETCH_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a silent request tries to raise a suspicion. An earlier one, or a response to another request, may hold it back.
+const SUSPICION_RETRY: Duration = Duration::from_millis(500);
+/// How often a waiting check looks whether its origin is down.
+const FAILURE_POLL: Duration = Duration::from_millis(100);
 
-/// Completes when the request for `key` has been silent for too long. Halfway, it probes whether the origin answers anything else.
+/// Why an origin is probed, which decides what a failure means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProbeCause {
+    /// This node has a request that hangs or has failed.
+    OwnRequest,
+    /// The origin is silent at some member.
+    SuspectedOrigin,
+    /// A HEAD request for the key is unanswered at some member.
+    SuspectedKey,
+}
+
+/// Completes when the request for `key` has been silent for too long. Meanwhile, probes find out whether the origin answers anything else.
 pub(crate) async fn until_silent(routing: &Arc<Routing>, key: &Key, clock: &SilenceClock) {
     let origins = &routing.origins;
     let limit = SILENCE_MAX.max(origins.context.config.validation_wait());
+    if origins.context.awaits_checks(key) {
+        while clock.elapsed() < limit {
+            clock.reaches(SUSPECT_AFTER).await;
+            raise_suspicion(routing, key);
+            sleep(SUSPICION_RETRY.min(limit.saturating_sub(clock.elapsed()))).await;
+        }
+        return;
+    }
     clock.reaches(limit / 2).await;
     let origin = origins.name_of(key);
     let last_good = origins.breaker().last_good(origins.context.uptime(), &origin);
@@ -34,10 +60,29 @@ pub(crate) async fn until_silent(routing: &Arc<Routing>, key: &Key, clock: &Sile
     clock.reaches(limit).await;
 }
 
+/// Completes when `subject` counts as failed, as it does once its origin is down. Cancel safe.
+pub(crate) async fn until_failed(origins: &Origins, subject: &Subject) {
+    loop {
+        sleep(FAILURE_POLL).await;
+        if origins.has_failed(subject) {
+            return;
+        }
+    }
+}
+
+/// Has all members probe the origin of `key`, unless it answers other requests or has just been suspected.
+pub(crate) fn raise_suspicion(routing: &Routing, key: &Key) {
+    let origins = &routing.origins;
+    let origin = origins.name_of(key);
+    let is_responsive = origins.breaker().is_responsive(origins.context.uptime(), &origin);
+    if !is_responsive && origins.admit_suspicion(key) {
+        routing.suspicions.push(key.clone());
+    }
+}
+
 /// Records that a request has failed by its silence.
 pub(crate) fn record_silence(origins: &Origins, subject: &Subject, silent: Duration) {
-    let error = UpdateError::Unavailable(format!("timed out after {}s without a byte", silent.as_secs()));
-    origins.record(&subject.0, Some(&error));
+    origins.record(&subject.0, Some(&timed_out(silent)));
     record_slow_failure(origins, subject, silent);
 }
 
@@ -66,6 +111,7 @@ pub(crate) async fn watch_fetch(
         }
         () = until_silent(routing, key, clock) => {}
     }
+    let _stalled = Stalled::register(origins, key, clock);
     // A request that an outage has swallowed says nothing once that is over.
     if had_failed && !origins.has_failed(&subject) {
         return fetch.await;
@@ -83,6 +129,33 @@ pub(crate) async fn watch_fetch(
     }
 }
 
+/// Completes when the running fetch of `key` has failed by its silence, as in the middle of a body. Cancel safe.
+pub(crate) async fn until_stalled(origins: &Origins, key: &Key) {
+    let is_stalled = || origins.stalled().get(key).is_some_and(|clock| clock.elapsed() >= SILENCE_MAX);
+    while !is_stalled() {
+        sleep(FAILURE_POLL).await;
+    }
+}
+
+/// Lists a fetch as stalled until it ends.
+struct Stalled<'a> {
+    origins: &'a Origins,
+    key: &'a Key,
+}
+
+impl<'a> Stalled<'a> {
+    fn register(origins: &'a Origins, key: &'a Key, clock: &SilenceClock) -> Self {
+        origins.stalled().insert(key.clone(), clock.clone());
+        Self { origins, key }
+    }
+}
+
+impl Drop for Stalled<'_> {
+    fn drop(&mut self) {
+        self.origins.stalled().remove(self.key);
+    }
+}
+
 /// Probes `key` in the background, unless its failure is known or its origin has just been probed.
 fn suspect(routing: &Arc<Routing>, key: &Key) {
     if !routing.origins.has_failed(&(key.clone(), Scope::all())) && routing.origins.admit_probe(key) {
@@ -92,6 +165,17 @@ fn suspect(routing: &Arc<Routing>, key: &Key) {
 
 /// Probes `key` in the background, if the rate limits allow that.
 pub(crate) fn start_probe(routing: &Arc<Routing>, key: Key) {
+    spawn_probe(routing, key, ProbeCause::OwnRequest, None);
+}
+
+/// As [`start_probe`], for a suspicion of any member.
+pub(crate) fn probe_suspect(routing: &Arc<Routing>, key: Key, cause: ProbeCause) {
+    if let Some(permit) = routing.suspicions.try_acquire_probe() {
+        spawn_probe(routing, key, cause, Some(permit));
+    }
+}
+
+fn spawn_probe(routing: &Arc<Routing>, key: Key, cause: ProbeCause, permit: Option<OwnedSemaphorePermit>) {
     let origins = &routing.origins;
     if origins.context.is_offline
         || origins.rate_limit(&key).is_some()
@@ -101,11 +185,12 @@ pub(crate) fn start_probe(routing: &Arc<Routing>, key: Key) {
     }
     let routing = routing.clone();
     origins.context.spawn(async move {
-        let _ = timeout(CHECK_TIMEOUT, probe(&routing, &key)).await;
+        let _ = timeout(CHECK_TIMEOUT, probe(&routing, &key, cause)).await;
+        drop(permit);
     });
 }
 
-async fn probe(routing: &Routing, key: &Key) {
+async fn probe(routing: &Routing, key: &Key, cause: ProbeCause) {
     let origins = &routing.origins;
     let Some(provider) = &origins.context.provider else { return };
     let origin = origins.name_of(key);
@@ -116,7 +201,7 @@ async fn probe(routing: &Routing, key: &Key) {
         biased;
         ended = &mut asked => ended,
         () = clock.reaches(SILENCE_MAX) => {
-            record_failed_probe(origins, &origin, key, clock.elapsed());
+            record_failed_probe(origins, key, cause, clock.elapsed());
             asked.await
         }
     };
@@ -126,9 +211,10 @@ async fn probe(routing: &Routing, key: &Key) {
         origins.backoff().record_response(origins.context.uptime(), &origin, key, result.as_ref().err());
     }
     match result {
-        Ok(None) | Err(UpdateError::Failed(_)) => {}
+        // The node has decided these by itself.
+        Ok(None) | Err(UpdateError::Failed(_) | UpdateError::Forbidden(_) | UpdateError::NoStore) => {}
         Err(UpdateError::Unavailable(_) | UpdateError::Loop(_)) => {
-            record_failed_probe(origins, &origin, key, clock.elapsed())
+            record_failed_probe(origins, key, cause, clock.elapsed())
         }
         _ => {
             origins.record_response(&origin, key);
@@ -140,10 +226,23 @@ async fn probe(routing: &Routing, key: &Key) {
     }
 }
 
-fn record_failed_probe(origins: &Origins, origin: &str, key: &Key, silent: Duration) {
+fn record_failed_probe(origins: &Origins, key: &Key, cause: ProbeCause, silent: Duration) {
     let now = origins.context.uptime();
-    origins.health().record_failed_probe(now, origin);
-    if silent >= SLOW_ERROR {
-        origins.breaker().record_silence(now, origin, key, silent);
+    let origin = origins.name_of(key);
+    origins.health().record_failed_probe(now, &origin);
+    if silent < SLOW_ERROR {
+        return;
     }
+    let is_against_origin = origins.breaker().record_silence(now, &origin, key, silent);
+    if cause == ProbeCause::SuspectedKey {
+        origins.breaker().isolate(now, &(key.clone(), Scope::all()));
+    }
+    // This starts the periodic probes, which keep the outage known on a node without requests.
+    if is_against_origin && cause != ProbeCause::OwnRequest {
+        origins.record(key, Some(&timed_out(silent)));
+    }
+}
+
+fn timed_out(silent: Duration) -> UpdateError {
+    UpdateError::Unavailable(format!("timed out after {}s without a byte", silent.as_secs()))
 }

@@ -6,6 +6,7 @@
 pub(crate) mod tiers;
 
 use std::{
+    collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -21,7 +22,7 @@ use crate::{
         updater::{Elsewhere, FailingKeys, NodeFault, OriginBackoff, OriginHealth, OriginLimits, Query},
     },
     key::Key,
-    provider::{AtLeast, Scope, UpdateError},
+    provider::{AtLeast, Scope, UpdateError, silence::SilenceClock},
     util::ttl_map::TtlMap,
 };
 
@@ -52,6 +53,8 @@ pub(crate) struct Origins {
     denied_since: Mutex<TtlMap<Key, Duration>>,
     faults: Mutex<TtlMap<Key, Option<NodeFault>>>,
     searches: Mutex<TtlMap<Key, Duration>>,
+    /// The clocks of the running fetches that have failed by their silence.
+    stalled: Mutex<BTreeMap<Key, SilenceClock>>,
 }
 
 impl Origins {
@@ -67,6 +70,7 @@ impl Origins {
             denied_since: Mutex::new(TtlMap::new(FAILED_CHECKS_MAX)),
             faults: Mutex::new(TtlMap::new(FAULTS_MAX)),
             searches: Mutex::new(TtlMap::new(SEARCHES_MAX)),
+            stalled: Mutex::default(),
             context,
         }
     }
@@ -186,6 +190,18 @@ impl Origins {
         self.breaker().admit_probe(self.context.uptime(), &origin)
     }
 
+    /// See [`CircuitBreaker::admit_wait`].
+    pub(crate) fn admit_wait(&self, key: &Key, members: usize) -> bool {
+        let origin = self.name_of(key);
+        self.breaker().admit_wait(self.context.uptime(), &origin, members)
+    }
+
+    /// See [`CircuitBreaker::admit_suspicion`].
+    pub(crate) fn admit_suspicion(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        self.breaker().admit_suspicion(self.context.uptime(), &origin)
+    }
+
     /// Records how a validation has ended, on whichever holder. `None` is a success.
     pub(crate) fn record_check(&self, key: &Key, failure: Option<StaleReason>) {
         if let Some(reason) = failure {
@@ -290,6 +306,10 @@ impl Origins {
     /// Records such a refresh.
     pub(crate) fn record_search(&self, key: &Key, began: Duration) {
         lock(&self.searches).insert(key.clone(), began, self.context.uptime(), SEARCH_TTL);
+    }
+
+    pub(super) fn stalled(&self) -> MutexGuard<'_, BTreeMap<Key, SilenceClock>> {
+        lock(&self.stalled)
     }
 
     pub(crate) fn backoff(&self) -> MutexGuard<'_, OriginBackoff> {

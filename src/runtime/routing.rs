@@ -16,6 +16,7 @@ use super::{
     origins::{Origins, tiers::Tiers},
     pending_fetches::SavedFetches,
     running_updates::RunningUpdates,
+    suspicions::Suspicions,
     validations::Validations,
     wanted_parts::WantedParts,
 };
@@ -46,7 +47,8 @@ pub(crate) struct Routing {
     pub(crate) batched_exports: BatchedExports,
     pub(crate) origins: Origins,
     /// Limits concurrent HEAD requests to origins.
-    pub(crate) origin_heads: Semaphore,
+    pub(crate) origin_heads: Arc<Semaphore>,
+    pub(crate) suspicions: Suspicions,
     /// Requests that wait while a fetch makes progress. No key has all of them.
     pub(crate) long_waits: FairSemaphore<Key>,
     /// The updates that run here, and their progress.
@@ -83,7 +85,8 @@ impl Routing {
             copy_rate: Arc::new(CopyRateLimiter::new(context.config.repair_bytes_per_second)),
             batched_exports: BatchedExports::default(),
             origins: Origins::new(context.clone()),
-            origin_heads: Semaphore::new(ORIGIN_HEADS_MAX),
+            origin_heads: Semaphore::new(ORIGIN_HEADS_MAX).into(),
+            suspicions: Suspicions::default(),
             long_waits: FairSemaphore::new(LONG_WAITS_MAX),
             running_updates: RunningUpdates::default(),
             wanted_parts: WantedParts::default(),

@@ -9,10 +9,9 @@ use std::{
     time::Duration,
 };
 
-use tokio_util::sync::CancellationToken;
-
+use super::running_checks::RunningChecks;
 use crate::{
-    core::router::{Awaits, StaleReason, Subject, Validated, Wait},
+    core::router::{Awaits, StaleReason, Validated, Wait},
     key::{Key, NodeName},
     net::{
         CallError,
@@ -58,6 +57,8 @@ pub(crate) type Checked = Result<Comparison, StaleReason>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Comparison {
     pub(crate) validation: Validation,
+    /// The uptime at which the origin was asked.
+    pub(crate) began: Duration,
     /// The maximum age that was sent upstream.
     pub(crate) max_age: Duration,
     /// The age of the upstream's copy, or why it is stale.
@@ -90,7 +91,7 @@ pub(crate) struct Validations {
     /// Calls to other holders, by key and holder.
     pub(crate) calls: SingleFlight<(Key, ValidationTerms, NodeName), Result<Validated, CallError>>,
     /// Requests to origins.
-    pub(crate) checks: SingleFlight<(Key, Scope), Checked>,
+    pub(crate) checks: RunningChecks<Checked>,
     /// The updates that checks have caused, and when each was requested.
     pub(crate) updates: SingleFlight<Key, (Ticket, Ensured)>,
     pub(crate) scoped_updates: SingleFlight<(Key, KeyPart), Result<DataVersion, UpdateError>>,
@@ -101,8 +102,6 @@ pub(crate) struct Validations {
     /// As `recent`, for parts of keys.
     recent_scopes: Mutex<TtlMap<(Key, Scope), Confirmation>>,
     pub(crate) handovers: Handovers,
-    /// When each running check began, and the token that its response cancels.
-    running: Mutex<BTreeMap<Subject, (Duration, CancellationToken)>>,
     recent: Sharded<TtlMap<Key, Confirmation>>,
     tickets: AtomicU64,
     counts: Mutex<BTreeMap<&'static str, u64>>,
@@ -116,14 +115,13 @@ impl Default for Validations {
         let results = results.into_iter().chain([Timeout, Unavailable, RateLimited, Denied, Deleted].map(Err));
         Self {
             calls: SingleFlight::with_concurrency(CALLS_MAX),
-            checks: SingleFlight::default(),
+            checks: RunningChecks::new(),
             updates: SingleFlight::default(),
             scoped_updates: SingleFlight::default(),
             scoped_attempts: SingleFlight::default(),
             rechecks: SingleFlight::default(),
             recent_scopes: Mutex::new(TtlMap::new(RECENT_MAX)),
             handovers: Handovers::default(),
-            running: Mutex::default(),
             recent: Sharded::new(|| TtlMap::new(RECENT_MAX / SHARDS)),
             tickets: AtomicU64::new(0),
             counts: Mutex::new(results.map(|result| (label(result), 0)).collect()),
@@ -134,22 +132,6 @@ impl Default for Validations {
 impl Validations {
     pub(crate) fn ticket(&self, at: Duration) -> Ticket {
         Ticket { number: self.tickets.fetch_add(1, Ordering::SeqCst), at }
-    }
-
-    pub(crate) fn begin_check(&self, subject: Subject, now: Duration, responded: CancellationToken) {
-        locked(&self.running).insert(subject, (now, responded));
-    }
-
-    pub(crate) fn end_check(&self, subject: &Subject) {
-        locked(&self.running).remove(subject);
-    }
-
-    /// Returns how long the running check has waited for its response, or zero if none waits.
-    pub(crate) fn unanswered_for(&self, subject: &Subject, now: Duration) -> Duration {
-        match locked(&self.running).get(subject) {
-            Some((began, responded)) if !responded.is_cancelled() => now.saturating_sub(*began),
-            _ => Duration::ZERO,
-        }
     }
 
     /// Records that `version` was the origin's at most `age` before the uptime `at`.

@@ -315,7 +315,7 @@ mirrors() {
   build_tests
   DATAD_TEST_INSTALLS=20 run_tests long --run-ignored all packages::installs::
   DATAD_TEST_TIERS=1 run_tests long --run-ignored all packages::installs::
-  ignored_tests 'test(/^packages::digests::/)'
+  ignored_tests 'test(/^packages::(digests|presets::hangs)::/)'
 }
 
 # The recipes for RPM, Nix, RubyGems and others in docs/other-clients.md. Needs root.
@@ -362,11 +362,18 @@ workflows() {
   tests/field --program "$program" workflows
 }
 
+# The same through a lower tier. Needs root.
+tiers() {
+  build_program
+  install_clients
+  tests/field --program "$program" tiers
+}
+
 # The rest of the field test, on a machine that does nothing else. Needs root.
 field() {
   build_program
   install_clients
-  tests/field --program "$program" --skip=workflows "${untimed_field_parts[@]/#/--skip=}"
+  tests/field --program "$program" --skip=workflows --skip=tiers "${untimed_field_parts[@]/#/--skip=}"
 }
 
 # A git pack that is damaged right after a check.

@@ -8,7 +8,7 @@ use super::Parts;
 use crate::{
     core::{membership::Capability, registry::HolderState, router::StaleReason},
     key::Key,
-    provider::{AskedAt, Provider, UpdateContext, UpdateError, silence::SilenceClock, tier::OriginCall},
+    provider::{AskedAt, Block, Provider, UpdateContext, UpdateError, silence::SilenceClock, tier::OriginCall},
     runtime::{blocks::FileChange, origin_watch::watch_fetch},
 };
 
@@ -26,8 +26,10 @@ pub(super) fn update(
         // git may take minutes to prepare a pack, so only the silence of a mirror's origin is a failure.
         let is_watched = context.peers().is_empty() && provider.mount_of(&key).is_some();
         let clock = SilenceClock::default();
+        // The version of a block is in its key.
+        let must_be_current = is_refresh || routing.tiers.was_updated(&key) && Block::parse(&key).is_none();
         let update = |context| {
-            let call = routing.tiers.origin_call(&key, is_refresh.then_some(Duration::ZERO));
+            let call = routing.tiers.origin_call(&key, must_be_current.then_some(Duration::ZERO));
             let call = call.with_handover(routing.validations.handovers.take(&key)).with_clock(clock.clone());
             let fetch = call_provider(call, &*provider, &key, context, is_refresh).boxed();
             if is_watched { watch_fetch(&routing, &key, &clock, fetch).boxed() } else { fetch }

@@ -81,8 +81,8 @@ pub(crate) struct NodeOptions {
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
     stalled_fetch_patience: Option<Duration>,
-    /// How long a request waits for the origin to confirm that a copy is current. Git listings and partly held files wait until
-    /// it has responded or failed, unless this is set [default: 3s]
+    /// How long a check of the origin takes before other nodes try it too. If this is set, requests then get the old copy
+    /// instead of waiting until the origin has responded or failed [default: 3s]
     #[arg(long, env = "DATAD_VALIDATION_TIMEOUT", value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]

@@ -9,6 +9,8 @@
 //!
 //! Requests do not wait for a key that has failed, or for an origin that is down. A quick error fails its request but is not
 //! recorded here, because the next request can ask again without a wait.
+//!
+//! Only this node's own requests count. A silence at another node is a reason to probe; see `request/suspicion.rs`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,6 +18,10 @@ use crate::{key::Key, provider::Scope, util::ttl_map::TtlMap};
 
 /// A request has failed after this long without a byte.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// An origin is suspected after this long without a byte. The probes that start then fail before a client retries after 25 s.
+pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(4_500);
+/// The minimum time between two suspicions of one origin or key. It bounds the probes that a slow origin gets.
+const SUSPICION_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a request waits after a known failure, in case the origin is back.
 pub(crate) const RECOVERY_WAIT: Duration = Duration::from_millis(250);
 /// A check of a distant origin gets up to this long instead.
@@ -39,6 +45,7 @@ pub(crate) struct CircuitBreaker {
     origins: TtlMap<String, Circuit>,
     /// The failures that a response for another key does not end.
     isolated: TtlMap<Subject, ()>,
+    suspected: TtlMap<Key, ()>,
 }
 
 #[derive(Debug, Default)]
@@ -48,13 +55,19 @@ struct Circuit {
     failed: BTreeSet<Key>,
     open_until: Duration,
     next_probe: Duration,
+    next_wait: Duration,
+    next_suspicion: Duration,
     /// How long the last successful check took.
     latency: Option<Duration>,
 }
 
 impl Default for CircuitBreaker {
     fn default() -> Self {
-        Self { origins: TtlMap::new(ORIGINS_MAX), isolated: TtlMap::new(ISOLATED_MAX) }
+        Self {
+            origins: TtlMap::new(ORIGINS_MAX),
+            isolated: TtlMap::new(ISOLATED_MAX),
+            suspected: TtlMap::new(ISOLATED_MAX),
+        }
     }
 }
 
@@ -133,6 +146,42 @@ impl CircuitBreaker {
         true
     }
 
+    /// Returns whether a request may wait for a probe, and if so counts it. All `members` together allow as many waits as one node.
+    pub(crate) fn admit_wait(&mut self, now: Duration, origin: &str, members: usize) -> bool {
+        let circuit = self.circuit(now, origin);
+        if now < circuit.next_wait {
+            return false;
+        }
+        circuit.next_wait = now + PROBE_INTERVAL.saturating_mul(members.try_into().unwrap_or(u32::MAX));
+        true
+    }
+
+    /// Returns whether `origin` has responded to anything too recently to be suspected.
+    pub(crate) fn is_responsive(&self, now: Duration, origin: &str) -> bool {
+        let last = self.origins.get(&origin.to_owned(), now).and_then(|circuit| circuit.last_response.as_ref());
+        last.is_some_and(|(at, _)| *at + SUSPECT_AFTER > now)
+    }
+
+    /// Returns whether a suspicion of `origin` is worth probes, and if so counts it.
+    pub(crate) fn admit_suspicion(&mut self, now: Duration, origin: &str) -> bool {
+        let circuit = self.circuit(now, origin);
+        let is_down = now < circuit.open_until && circuit.failed.len() == DOWN_KEYS;
+        if is_down || now < circuit.next_suspicion {
+            return false;
+        }
+        circuit.next_suspicion = now + SUSPICION_INTERVAL;
+        true
+    }
+
+    /// As [`Self::admit_suspicion`], for one key.
+    pub(crate) fn admit_suspicion_of_key(&mut self, now: Duration, key: &Key) -> bool {
+        if self.suspected.get(key, now).is_some() {
+            return false;
+        }
+        self.suspected.insert(key.clone(), (), now, SUSPICION_INTERVAL);
+        true
+    }
+
     fn circuit(&mut self, now: Duration, origin: &str) -> &mut Circuit {
         let origin = origin.to_owned();
         if self.origins.get(&origin, now).is_none() {
@@ -200,6 +249,24 @@ mod tests {
             breaker.record_latency(NOW, "origin", Duration::from_millis(latency));
             assert_eq!(breaker.recovery_wait(NOW, "origin").as_millis(), wait);
         }
+    }
+
+    #[test]
+    fn each_of_ten_members_allows_a_tenth_of_the_waits() {
+        let mut breaker = CircuitBreaker::default();
+        let times = [NOW, NOW + 9 * PROBE_INTERVAL, NOW + 10 * PROBE_INTERVAL];
+        assert_eq!(times.map(|now| breaker.admit_wait(now, "origin", 10)), [true, false, true]);
+    }
+
+    #[test]
+    fn suspicions_are_spaced_and_end_once_the_origin_is_down() {
+        let mut breaker = CircuitBreaker::default();
+        let times = [NOW, NOW + SUSPICION_INTERVAL / 2, NOW + SUSPICION_INTERVAL];
+        assert_eq!(times.map(|now| breaker.admit_suspicion(now, "origin")), [true, false, true]);
+        let later = NOW + 2 * SUSPICION_INTERVAL;
+        fail(&mut breaker, later, "a");
+        fail(&mut breaker, later, "b");
+        assert!(!breaker.admit_suspicion(later, "origin"));
     }
 
     #[test]

@@ -6,6 +6,8 @@ use crate::provider::expiry::{CacheMeta, Lifetime};
 
 /// Up to this age, a copy that was fetched for a request satisfies any maximum age.
 pub(crate) const JUST_FETCHED: Duration = Duration::from_secs(1);
+/// The minimum time between overlapping checks of one key. So a silent origin gets at most twenty before the first has failed.
+const OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is known about the age of a copy. The default stands for one that has not been looked at.
 #[derive(Debug, Clone, Copy, Default)]
@@ -43,9 +45,45 @@ pub(crate) fn needs_validation(lifetime: Lifetime, limit: Option<Duration>, copy
     (!is_fresh).then_some(max_age)
 }
 
+/// Which check of the origin a request waits for, if one is already running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Joining {
+    Running,
+    /// The one that starts when that has ended.
+    Next,
+    /// One that starts now, beside it.
+    Concurrent,
+}
+
+/// Chooses the check for a request that accepts `max_age`. The latest one began `running_for` ago.
+pub(crate) fn choose_check(max_age: Duration, running_for: Duration, may_overlap: bool) -> Joining {
+    if running_for < max_age {
+        Joining::Running
+    } else if may_overlap && !max_age.is_zero() && running_for >= OVERLAP_INTERVAL {
+        Joining::Concurrent
+    } else {
+        Joining::Next
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Lifetime::*, *};
+
+    #[test]
+    fn a_request_with_a_maximum_age_waits_for_one_check() {
+        for (max_age, running_for, may_overlap, expected) in [
+            (60_000, 3_000, false, Joining::Running),
+            (2_000, 2_000, true, Joining::Concurrent),
+            (2_000, 2_000, false, Joining::Next),
+            (10, 999, true, Joining::Next),
+            (0, 0, true, Joining::Next),
+            (0, 3_000, true, Joining::Next),
+        ] {
+            let chosen = choose_check(Duration::from_millis(max_age), Duration::from_millis(running_for), may_overlap);
+            assert_eq!(chosen, expected, "{max_age} {running_for} {may_overlap}");
+        }
+    }
 
     #[test]
     fn a_copy_expires_by_the_rule_its_origin_and_the_client() {

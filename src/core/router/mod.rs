@@ -24,9 +24,9 @@ pub use self::peer_stats::AvoidedPeer;
 pub(crate) use self::{
     attempts::{Attempts, Nature, Step},
     budget::RetryBudget,
-    circuit_breaker::{CircuitBreaker, RECOVERY_WAIT, SILENCE_MAX, Subject},
+    circuit_breaker::{CircuitBreaker, RECOVERY_WAIT, SILENCE_MAX, SUSPECT_AFTER, Subject},
     copy_rate::CopyRateLimiter,
-    freshness::{CopyAge, JUST_FETCHED, needs_validation},
+    freshness::{CopyAge, JUST_FETCHED, Joining, choose_check, needs_validation},
     peer_stats::{PeerHealth, PeerStats},
     validation::{Awaits, StaleReason, Validated, Wait},
     verdict::{Requirement, Selection, Verdict},

@@ -3,7 +3,7 @@
 //! | after | what is suspended | for |
 //! | --- | --- | --- |
 //! | a rate limit | all requests for the key; probes of the origin | as long as the origin asks, up to an hour |
-//! | rate limits for three keys in a row | all requests to the origin | the same, up to a minute; 1 to 5 s if it names no time |
+//! | rate limits for three keys in a row, unless an upstream tier only relays them | all requests to the origin | the same, up to a minute; 1 to 5 s if it names no time |
 //! | "not found" or "forbidden" | fetches and HEAD requests for the key | the negative TTL |
 //! | any other failed update | the same kind of update of the key | an exponential backoff |
 //! | a refused HEAD request | HEAD requests for the key | the negative TTL |
@@ -23,7 +23,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::ensured::Ensured;
 use crate::{
     key::Key,
-    provider::{AtLeast, UpdateError, UpdateReason},
+    provider::{AtLeast, UpdateError, UpdateReason, tier::is_relayed_limit},
     util::ttl_map::TtlMap,
 };
 
@@ -176,7 +176,7 @@ impl OriginBackoff {
                         errors.limited_keys.insert(key.clone());
                     }
                     // The origin has not said that the limit covers other keys, so they try again sooner.
-                    if errors.limited_keys.len() == ORIGIN_THRESHOLD {
+                    if errors.limited_keys.len() == ORIGIN_THRESHOLD && !is_relayed_limit(reason) {
                         let pause = match &errors.rate_limit {
                             Some(last) if !is_stated && now < last.until => return,
                             Some(last) if !is_stated => (2 * last.retry_after).min(REQUEST_BACKOFF_MAX),

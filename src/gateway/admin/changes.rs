@@ -27,7 +27,10 @@ use crate::{
         problem::Problem,
         state::{Controls, State},
     },
-    operations::{key_sets, update::skipped_holders},
+    operations::{
+        key_sets,
+        update::{end_absences, skipped_holders},
+    },
     provider::AtLeast,
 };
 
@@ -60,6 +63,7 @@ pub(super) async fn update(
             if at_least.is_some() {
                 return Err(Problem::bad_request(format!("`at-least` takes a key, not a pattern: {key}")));
             }
+            end_absences(state.client.shared(), &key).await;
             let update = BulkUpdate::new(state.client.clone(), key, keys, permit)?;
             return Ok(if wait { json_response(update.run().await) } else { update.start() });
         }

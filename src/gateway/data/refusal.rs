@@ -2,7 +2,7 @@
 //!
 //! npm, uv, cargo and container clients show the body. git does so only for plain text. pip and pnpm show only the status line.
 
-use axum::response::IntoResponse;
+use axum::{body::Body, response::IntoResponse};
 use http::{HeaderValue, Response, StatusCode, header, response::Parts};
 use hyper::ext::ReasonPhrase;
 
@@ -12,6 +12,7 @@ use crate::{
         self, MountError,
         deny::{RefusalReason, encode_header},
         header_names::DENIED,
+        tier::{FailureCause, mark},
     },
     route_error::RouteError,
 };
@@ -41,10 +42,17 @@ pub(super) fn add_reason(head: &mut Parts) {
     head.extensions.insert(ReasonPhrase::try_from(ascii).expect("it is printable ASCII"));
 }
 
-/// Keeps a lower tier from taking the 404 of an offline node for a deletion.
-pub(super) fn for_tier<B>(mut response: Response<B>) -> Response<B> {
-    if response.status() == StatusCode::NOT_FOUND && response.extensions().get::<RefusalReason>().is_some() {
-        *response.status_mut() = StatusCode::BAD_GATEWAY;
+/// Marks the result of a lower tier's request, and tells it the cause of an error.
+pub(super) fn for_tier(routed: Result<Response<Body>, Problem>) -> Result<Response<Body>, Problem> {
+    let mut response = routed.map_err(Problem::for_tier)?;
+    let mut cause = response.extensions_mut().remove::<FailureCause>();
+    if let Some(RefusalReason(reason)) = response.extensions().get() {
+        cause = Some(FailureCause { reason: reason.clone(), is_relayed: false });
+        // The 404 of an offline node is no deletion.
+        if response.status() == StatusCode::NOT_FOUND {
+            *response.status_mut() = StatusCode::BAD_GATEWAY;
+        }
     }
-    response
+    mark(response.headers_mut(), cause.as_ref());
+    Ok(response)
 }

@@ -15,8 +15,8 @@ use super::{
     refusal::Rejection,
     reports::KeyReport,
     revision::{
-        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_LISTINGS, REVISION_PRESUMED, REVISION_VALIDATE,
-        REVISION_VERDICTS, REVISION_VERSIONS,
+        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_LISTINGS, REVISION_PRESUMED,
+        REVISION_SUSPICIONS, REVISION_VALIDATE, REVISION_VERDICTS, REVISION_VERSIONS,
     },
 };
 use crate::{
@@ -262,6 +262,15 @@ pub(crate) struct AskOrigin {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HasFailed {
     pub(crate) key: Key,
+}
+
+/// Gives a node a reason to probe an origin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Suspect {
+    /// The origin is silent. Probes of these keys tell whether it is down.
+    Origin(Vec<Key>),
+    /// A HEAD request for this key is unanswered.
+    Key(Key),
 }
 
 /// Asks a holder why its last validation of a key failed, if it did.
@@ -514,6 +523,7 @@ pub(crate) enum Call {
     HasFailed(HasFailed),
     FailedCheck(FailedCheck),
     ValidateListing(ValidateListing),
+    Suspect(Suspect),
 }
 
 impl Call {
@@ -558,6 +568,7 @@ impl Call {
             Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) | Self::EnsureSparse(_) => REVISION_CONCERNS,
             Self::ExportBatch(_) => REVISION_CONCERNS,
             Self::ValidateListing(_) => REVISION_LISTINGS,
+            Self::Suspect(_) => REVISION_SUSPICIONS,
             Self::ValidateWaiting(_) | Self::AskOrigin(_) | Self::HasFailed(_) | Self::FailedCheck(_) => {
                 REVISION_VERDICTS
             }
@@ -701,6 +712,7 @@ requests! {
     Call::AskOrigin(AskOrigin) => Reply::CheckFailure(Option<StaleReason>),
     Call::HasFailed(HasFailed) => Reply::HasFailed(bool),
     Call::FailedCheck(FailedCheck) => Reply::CheckFailure(Option<StaleReason>),
+    Call::Suspect(Suspect) => Reply::Noted(()),
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
     Call::Missed(Missed) => Reply::MissNoted(()),

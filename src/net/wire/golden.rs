@@ -339,6 +339,8 @@ fn the_wire_form_of_verdicts_on_origins_is_pinned() {
     pinned(&StreamHeader::Call(super::calls::ValidateListing(call).into()), "0131016b070101610001");
     pinned(&StreamHeader::Call(AskOrigin { key: key.clone(), scope, wait: Wait::Brief }.into()), "012e016b01016100");
     pinned(&StreamHeader::Call(HasFailed { key: key.clone() }.into()), "012f016b");
+    pinned(&StreamHeader::Call(super::calls::Suspect::Origin(vec![key.clone()]).into()), "01320001016b");
+    pinned(&StreamHeader::Call(super::calls::Suspect::Key(key.clone()).into()), "013201016b");
     pinned(&StreamHeader::Call(FailedCheck { key }.into()), "0130016b");
     pinned(&Reply::CheckFailure(Some(StaleReason::Revoked)), "230106");
     pinned(&Reply::HasFailed(true), "2401");

@@ -5,23 +5,30 @@ use std::time::Duration;
 use http::{HeaderMap, request::Parts};
 
 use super::chain::{CDN_LOOP, Chain};
-use crate::provider::header_names::AGE_MS;
+use crate::provider::header_names::{AGE_MS, WANT_DIGEST};
 
 /// A request extension: the client is a node of a lower tier.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LowerTier {
     pub(crate) chain: Chain,
     pub(crate) max_age: Option<Duration>,
+    pub(crate) wants_digest: bool,
 }
 
 impl LowerTier {
     pub(crate) fn parse(headers: &HeaderMap) -> Option<Self> {
         let chain = Chain::parse(headers, &CDN_LOOP)?;
-        Some(Self { chain, max_age: crate::provider::expiry::seconds(headers, "max-age") })
+        let max_age = crate::provider::expiry::seconds(headers, "max-age");
+        Some(Self { chain, max_age, wants_digest: headers.contains_key(WANT_DIGEST) })
     }
 
     pub(crate) fn of(request: &Parts) -> Option<&Self> {
         request.extensions.get()
+    }
+
+    /// Returns whether `request` asks for the digest of its response.
+    pub(crate) fn wants_digest(request: &Parts) -> bool {
+        Self::of(request).is_some_and(|tier| tier.wants_digest)
     }
 }
 

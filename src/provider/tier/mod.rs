@@ -4,6 +4,7 @@
 //!   lower tier                                     upstream tier
 //!    |-- CDN-Loop, Cache-Control: max-age ----------->| validates if its copy is older
 //!    |<-- X-Datad-Age-Ms, X-Datad-Validation ---------|
+//!    |<-- X-Datad-Tier; X-Datad-Reason, -Relayed -----| the last two with an error
 //! ```
 //!
 //! Every origin gets the request headers, so a node need not be told that its origin is a cluster.
@@ -14,6 +15,7 @@
 
 mod chain;
 mod lower;
+mod mark;
 mod origin_call;
 
 #[cfg(feature = "files")]
@@ -21,7 +23,8 @@ pub(crate) use self::origin_call::LongQuery;
 pub(crate) use self::{
     chain::{Chain, NodeId},
     lower::{LowerTier, report_age},
-    origin_call::{OriginCall, UpstreamAge},
+    mark::{FailureCause, is_marked, is_relayed_limit, mark, relayed_limit, stated_cause},
+    origin_call::{OriginCall, UpstreamAge, is_confirmed_within},
 };
 
 /// An extension of a redirect whose target may be a node of an upstream tier.

@@ -60,6 +60,12 @@ impl OriginCall {
         Self { chain, max_age, ..Self::default() }
     }
 
+    /// Returns the context for a part of the current call, whose age is observed by itself.
+    pub(crate) fn for_part() -> Self {
+        let call = CURRENT.try_with(|call| call.borrow().clone()).unwrap_or_default();
+        Self { upstream: UpstreamAge::default(), ..call }
+    }
+
     /// Adds what only a client's request knows.
     pub(crate) fn for_request(self, request: &http::request::Parts) -> Self {
         Self { query: request.extensions.get().cloned(), ..self }
@@ -122,6 +128,15 @@ impl OriginCall {
         CURRENT.try_with(|call| call.borrow().max_age == Some(Duration::ZERO)).unwrap_or(false)
     }
 
+    /// Makes the current call accept nothing that is cached, and forgets the responses that it has had.
+    pub(crate) fn restart_as_refresh() {
+        let _ = CURRENT.try_with(|call| {
+            let mut call = call.borrow_mut();
+            call.max_age = Some(Duration::ZERO);
+            call.upstream = UpstreamAge::default();
+        });
+    }
+
     pub(crate) fn is_bypass() -> bool {
         CURRENT.try_with(|call| call.borrow().is_bypass).unwrap_or(false)
     }
@@ -147,15 +162,14 @@ impl OriginCall {
 
     /// Records the age of a response. If it comes from a tier, this removes `Age`, which would count twice.
     pub(crate) fn observe(response: &mut HeaderMap) {
-        let age = response.get(AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok()).map(Duration::from_millis);
-        if age.is_some() {
+        let observed = UpstreamAge::of(response);
+        if response.contains_key(AGE_MS) {
             response.remove(header::AGE);
         }
         let _ = CURRENT.try_with(|call| {
             let upstream = &mut call.borrow_mut().upstream;
-            upstream.age = upstream.age.max(age.unwrap_or_default());
-            upstream.stale =
-                response.get(VALIDATION).filter(|state| *state != FRESH).cloned().or(upstream.stale.take());
+            upstream.age = upstream.age.max(observed.age);
+            upstream.stale = observed.stale.or(upstream.stale.take());
         });
     }
 
@@ -195,7 +209,26 @@ impl http_body::Body for ScopedBody {
     }
 }
 
+/// Returns whether data of this `age` was confirmed by the origin during a request that has `waited` so long.
+pub(crate) fn is_confirmed_within(age: Duration, waited: Duration) -> bool {
+    /// The resolution of the time in a version, and of an upstream tier's age.
+    const CLOCK_TICK: Duration = Duration::from_millis(1);
+    age <= waited + CLOCK_TICK
+}
+
 impl UpstreamAge {
+    /// Reads what [`Self::mark`] has written.
+    pub(crate) fn of(response: &HeaderMap) -> Self {
+        let age = response.get(AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok());
+        let stale = response.get(VALIDATION).filter(|state| *state != FRESH).cloned();
+        Self { age: Duration::from_millis(age.unwrap_or(0)), stale }
+    }
+
+    /// Returns whether the real origin has confirmed the response during a request that has `waited` so long.
+    pub(crate) fn is_current(&self, waited: Duration) -> bool {
+        self.stale.is_none() && is_confirmed_within(self.age, waited)
+    }
+
     /// Gives a response without a version the age and the staleness of the upstream's.
     pub(crate) fn mark(&self, response: &mut HeaderMap) {
         response.extend(self.stale.clone().map(|reason| (VALIDATION, reason)));

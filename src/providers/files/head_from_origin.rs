@@ -4,6 +4,7 @@
 
 use headers::{AcceptRanges, ContentLength, HeaderMapExt, LastModified};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
+use tokio::time::Instant;
 
 use super::{
     content::{Metadata, Representation},
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, UpdateError, empty},
+    provider::{Body, UpdateError, empty, expiry::Lifetime, tier::OriginCall},
     providers::parts::{Outcome, decide},
 };
 
@@ -35,7 +36,19 @@ impl Files {
         {
             return Ok(None);
         }
-        let (metadata, representation) = self.source.describe(key).await.map_err(|error| self.resolve(error, false))?;
+        let began = Instant::now();
+        let mut described = self.source.describe(key).await;
+        let upstream = OriginCall::upstream_age();
+        // An upstream tier has described an older copy, but the ranges that follow may be checked with the real origin.
+        if upstream.stale.is_none()
+            && !upstream.is_current(began.elapsed())
+            && matches!(request.extensions.get(), Some(Lifetime::Origin | Lifetime::AtMost(_)))
+            && described.as_ref().is_ok_and(|(metadata, _)| metadata.size.is_some_and(|size| self.may_split(size)))
+        {
+            OriginCall::restart_as_refresh();
+            described = self.source.describe(key).await;
+        }
+        let (metadata, representation) = described.map_err(|error| self.resolve(error, false))?;
         Ok(head_of(key, metadata, representation, request))
     }
 }

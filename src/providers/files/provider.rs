@@ -145,6 +145,10 @@ impl Provider for Files {
         (self.freshness)(file.as_ref().unwrap_or(key))
     }
 
+    fn awaits_checks(&self, _key: &Key) -> bool {
+        !matches!(self.source, Source::Code(_))
+    }
+
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
         if self.source.has_metadata() { self.compare_with_source(key).await } else { Ok(Validation::Unknown) }
     }

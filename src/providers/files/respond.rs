@@ -20,7 +20,7 @@ use crate::{
     key::Key,
     provider::{
         AtLeast, Body, BoxError, CachedResponse, DataVersion, SECOND_OPINION, ServeError, VERSION, WholeKey, body,
-        empty, expiry::CacheMeta, full, header_names::BLOCK_MAP,
+        empty, expiry::CacheMeta, full, header_names::BLOCK_MAP, header_names::SHA256,
     },
     providers::{
         escape::object_key,
@@ -105,7 +105,7 @@ impl Files {
         let version = manifest.data;
         let ReadyHead { headers, meta, hash } = manifest.ready.get_or_init(|| ready_head(object, version)).as_ref()?;
         let mut response;
-        if request.headers.keys().any(|name| CONDITIONS.contains(name)) {
+        if request.headers.keys().any(|name| CONDITIONS.contains(name) || name == SHA256) {
             let range;
             (response, range) = head_of(request, object).ok().filter(|(head, _)| !head.status().is_client_error())?;
             *response.body_mut() = self.read_from_memory(*hash, &range.unwrap_or_default())?;

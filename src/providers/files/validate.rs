@@ -35,7 +35,8 @@ struct Change {
 pub(super) fn take_change(key: &Key, held: &Metadata) -> Option<Content> {
     let change = OriginCall::take_offer::<Change>().filter(|change| change.key == *key && change.held == *held)?;
     OriginCall::resume(UpstreamAge { age: change.upstream.age + change.asked.elapsed(), ..change.upstream });
-    Some(change.content)
+    let bytes = OriginCall::clock().time_stream(change.content.bytes);
+    Some(Content { bytes, ..change.content })
 }
 
 type Headers = BTreeMap<String, String>;

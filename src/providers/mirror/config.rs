@@ -7,6 +7,7 @@ use url::Url;
 use super::{releases, rules::CacheRule};
 use crate::{
     key::{Key, NodeName},
+    provider::StalePolicy,
     providers::{
         files::{FilesConfig, FilesError},
         origin::identity,
@@ -122,6 +123,8 @@ pub struct MirrorConfig {
     pub min_age_exempt: Vec<String>,
     /// For npm, PyPI and conda: the index in an outage. The default is the origin's last one.
     pub fallback: IndexFallback,
+    /// What clients get for an index, a tag or another mutable name that the origin cannot confirm. The default is its last answer.
+    pub stale: StalePolicy,
 }
 
 impl MirrorConfig {
@@ -143,10 +146,11 @@ impl MirrorConfig {
             min_age: Duration::ZERO,
             min_age_exempt: Vec::new(),
             fallback: IndexFallback::default(),
+            stale: StalePolicy::default(),
         }
     }
 
-    /// Validates the name, the URL and the minimum age.
+    /// Validates the name, the URL, the minimum age and the stale policy.
     ///
     /// # Errors
     /// See [`MirrorError`].
@@ -156,6 +160,12 @@ impl MirrorConfig {
             return Err(MirrorError::Name(name.clone()));
         }
         self.exemptions()?;
+        if self.stale == StalePolicy::Refuse && self.fallback == IndexFallback::Held {
+            return Err(MirrorError::Stale("fallback=held serves stale indexes, so choose one of the two"));
+        }
+        if self.stale == StalePolicy::Refuse && self.name.is_none() && self.is_store() {
+            return Err(MirrorError::Stale("a directory or a bucket needs a mirror with a name"));
+        }
         if self.is_store() { Ok(()) } else { self.url().map(drop) }
     }
 
@@ -214,4 +224,7 @@ pub enum MirrorError {
     /// This kind has no publication times, or an exempt pattern is invalid.
     #[error("invalid min-age: {0}")]
     MinAge(String),
+    /// Another setting rules out refusing stale answers.
+    #[error("cannot use stale=refuse: {0}")]
+    Stale(&'static str),
 }

@@ -13,6 +13,7 @@ use http::{
 };
 use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     admission::admit,
@@ -26,9 +27,12 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        AT_LEAST, Body, CLIENT, Cluster, MountError, UpdateError, VALIDATION, content, empty, expiry,
-        header_names::{AGE_MS, DOCUMENT, SEC_PURPOSE},
+        AT_LEAST, Body, CLIENT, CacheOutcome, Cluster, MountError, ServedBy, UpdateError, VALIDATION, content,
+        digest::Digest,
+        empty, expiry,
+        header_names::{AGE_MS, DIGEST, DOCUMENT, SEC_PURPOSE, SHA256},
         is_resumption,
+        tier::LowerTier,
     },
     providers::{files::Upstream, parts::CONDITIONS},
     route_error::RouteError,
@@ -74,8 +78,11 @@ pub(super) struct Exchange<'a> {
     pub(super) key: &'a Key,
     /// Its path below the mirror.
     pub(super) path: &'a str,
+    pub(super) began: Instant,
     /// Why the origin could not confirm the answer, if the response itself does not say so.
     pub(super) stale: &'a OnceLock<HeaderValue>,
+    /// Is cancelled when the fetch of a key has failed by its silence.
+    pub(super) silence: &'a CancellationToken,
     /// The headers of the tag or branch whose target lacks the requested file.
     pub(super) absent_from: &'a OnceLock<HeaderMap>,
 }
@@ -119,7 +126,7 @@ impl Exchange<'_> {
             let variant = self.site.key(&with_header(index, &header::ACCEPT, media_type))?;
             if !self.cluster.is_held(&variant) && !self.cluster.is_held(&self.site.key(index)?) {
                 // The fetch of the artifact reports a failure.
-                let _ = Box::pin(self.whole(&variant, Lifetime::Forever)).await;
+                self.silence.run_until_cancelled(Box::pin(self.whole(&variant, Lifetime::Forever))).await;
             }
         }
         self.serve(self.key).await
@@ -236,8 +243,23 @@ impl Exchange<'_> {
                 request.headers_mut().append(name, value.clone());
             }
         }
+        if key == self.key && LowerTier::wants_digest(self.request) {
+            request.headers_mut().insert(SHA256, HeaderValue::from_static("?1"));
+            return Ok(with_digest(self.cluster.request(key, request).await?));
+        }
         Ok(self.cluster.request(key, request).await?)
     }
+}
+
+/// States the hash of a stored copy as its digest, for a lower tier. A split file already has that of its index.
+fn with_digest(mut response: Response<Body>) -> Response<Body> {
+    let outcome = response.extensions().get::<ServedBy>().map(|served| served.outcome);
+    let is_stored = !matches!(outcome, Some(CacheOutcome::NotStored | CacheOutcome::Bypass));
+    let hash = response.headers_mut().remove(SHA256).filter(|_| is_stored);
+    if let Some(digest) = hash.and_then(|hash| Digest::new("sha256", hash.to_str().ok()?)) {
+        response.headers_mut().insert(DIGEST, digest.to_string().parse().expect("a digest is ASCII"));
+    }
+    response
 }
 
 /// Gives a derived response the age and the lifetime of its source.

@@ -10,6 +10,7 @@ use url::Url;
 
 use super::{
     document::Link,
+    exchange::select,
     format::Format,
     gzip,
     rewrite::{Parser, Rewriting, invalid},
@@ -168,6 +169,7 @@ impl Fetch<'_> {
             *request.body_mut() = self.query.clone().unwrap_or_default().into();
         }
         let (url, response) = Box::pin(self.site.client.send(url, request, self.scope.as_ref())).await?;
+        self.site.note_response(&url, &response);
         Ok(Fetched { url, response })
     }
 }
@@ -292,9 +294,12 @@ impl Fetched {
         let url = self.url.clone();
         let headers = self.response.headers();
         let mut response = Response::builder().status(StatusCode::OK).extension(Target(target.to_owned()));
-        // An upstream tier states the lifetime of the name. That of other origins may describe the target.
-        for value in headers.get_all(header::CACHE_CONTROL).iter().filter(|_| headers.contains_key(AGE_MS)) {
-            response = response.header(header::CACHE_CONTROL, value);
+        // After a redirect, the lifetime describes the target. Only an upstream tier states that of the name in an error.
+        let is_direct = self.response.extensions().get::<Redirects>().is_none_or(|redirects| redirects.0.is_empty());
+        if is_direct && self.response.status().is_success() || headers.contains_key(AGE_MS) {
+            for (name, value) in &select(headers, &[header::CACHE_CONTROL, header::DATE, header::EXPIRES]) {
+                response = response.header(name, value);
+            }
         }
         if let Some(visited) = self.response.extensions().get::<Visited>() {
             response = response.extension(visited.clone());

@@ -6,6 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     config::MirrorKind,
@@ -22,7 +24,7 @@ use crate::{
         deny::{DenyList, RefusalReason, Rule, Spellings},
         expiry::Lifetime,
         header_names::{AGE_MS, EARLIER},
-        tier::LongQuery,
+        tier::{FailureCause, LongQuery},
     },
     providers::parts::plain,
     route_error::RouteError,
@@ -57,10 +59,12 @@ impl MirrorFrontend {
             body,
             key: &key,
             path,
+            began: Instant::now(),
             stale: &OnceLock::new(),
+            silence: &CancellationToken::new(),
             absent_from: &OnceLock::new(),
         };
-        let mut response = match self.gate.respond(&exchange).await {
+        let mut response = match exchange.unless_stale(self.gate.respond(&exchange).await) {
             Err(MountError::Route(error)) => Box::pin(self.translate(&exchange, error)).await?,
             Ok(response) if is_gzip => {
                 let compressed = Box::pin(self.compressor.apply(&key, has_compressed, response)).await;
@@ -133,6 +137,7 @@ impl MirrorFrontend {
         if matches!(error, RouteError::Denied { .. } | RouteError::Offline { .. }) {
             response.extensions_mut().insert(RefusalReason(error.to_string()));
         }
+        response.extensions_mut().insert(FailureCause::of(&error));
         if let RouteError::Failed { retry_after, .. } = error {
             response.headers_mut().insert(header::RETRY_AFTER, retry_after.as_secs().max(1).into());
         }

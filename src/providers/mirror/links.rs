@@ -6,6 +6,7 @@ use futures::TryStreamExt;
 use http::{Method, header};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use url::Url;
 
 use super::{
     document::{Link, Stored},
@@ -24,23 +25,39 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Fetch<'_> {
-    /// Requests the artifact that `index` lists as `name`. Returns `None` if it is not listed.
-    pub(super) async fn artifact(&self, index: &Index, name: &str) -> Result<Option<Fetched>, UpdateError> {
-        match self.held_link(index, name).await {
-            Some(None) => return Ok(None),
-            Some(Some(link)) => match self.follow(&link).await {
-                // A signed link may have expired since the index was stored, or lead to the mirror's former origin.
-                Ok(fetched) if fetched.is_dead_link() => {}
-                Ok(fetched) if !fetched.response.status().is_server_error() => return Ok(Some(fetched)),
-                _ if !link.url.starts_with(&format!("{}/", self.site.origin())) => {}
-                result => return result.map(Some),
-            },
-            None => {}
-        }
-        match self.origins_link(index, name).await? {
-            Ok(Some(link)) => self.follow(&link).await.map(Some),
-            Ok(None) => Ok(None),
-            Err(unsuccessful) => Ok(Some(unsuccessful)),
+    /// Requests the artifact that `index` lists as `name`. Returns `None` if it is not listed. An upstream tier has it at `at_tier`,
+    /// whatever its index says.
+    pub(super) async fn artifact(
+        &self,
+        index: &Index,
+        name: &str,
+        at_tier: &Url,
+    ) -> Result<Option<Fetched>, UpdateError> {
+        let unsuccessful = match self.held_link(index, name).await {
+            Some(None) => None,
+            held => {
+                if let Some(fetched) = self.follow_held(held.flatten()).await? {
+                    return Ok(Some(fetched));
+                }
+                match self.origins_link(index, name).await? {
+                    Ok(Some(link)) => return self.follow(&link).await.map(Some),
+                    Ok(None) => None,
+                    Err(unsuccessful) => Some(unsuccessful),
+                }
+            }
+        };
+        if self.site.is_tier() == Some(true) { self.unlisted(at_tier).await.map(Some) } else { Ok(unsuccessful) }
+    }
+
+    /// Follows a link of the cluster's index. Returns `None` if the origin's index may have a better one.
+    async fn follow_held(&self, link: Option<Link>) -> Result<Option<Fetched>, UpdateError> {
+        let Some(link) = link else { return Ok(None) };
+        match self.follow(&link).await {
+            // A signed link may have expired since the index was stored, or lead to the mirror's former origin.
+            Ok(fetched) if fetched.is_dead_link() => Ok(None),
+            Ok(fetched) if !fetched.response.status().is_server_error() => Ok(Some(fetched)),
+            _ if !link.url.starts_with(&format!("{}/", self.site.origin())) => Ok(None),
+            result => result.map(Some),
         }
     }
 
@@ -59,7 +76,11 @@ impl Fetch<'_> {
             return None;
         }
         match self.cached_link(index, name).await {
-            None => self.read_link(self.copies(index).first()?, name, Lifetime::Fixed(Duration::ZERO)).await,
+            None => {
+                let link = self.read_link(self.copies(index).first()?, name, Lifetime::Fixed(Duration::ZERO)).await?;
+                // Whether an unlisted file is absent depends on the kind of origin, which only a request shows.
+                (link.is_some() || self.site.is_tier().is_some()).then_some(link)
+            }
             link => Some(link),
         }
     }

@@ -29,6 +29,8 @@
 //! | `format`, `corruption` | downloads without a digest, and those that failed theirs |
 //! | `sharing`, `shared_origin` | content that is stored once by its digest: serving it, and fetching it |
 //! | `outage` | the rule for a failing origin, and the fallbacks |
+//! | `stale` | an error instead of a stale answer |
+//! | `tiers` | files that only an upstream tier can still find |
 //! | `holdings`, `history`, `held`, `choices` | which earlier target or generation is the most complete |
 //! | `store` | a directory or a bucket as the origin |
 //! | `registries` | the choice among several OCI mirrors |
@@ -73,7 +75,9 @@ mod rules;
 mod shared_origin;
 mod sharing;
 mod site;
+mod stale;
 mod store;
+mod tiers;
 
 pub use self::{
     config::{IndexFallback, MirrorConfig, MirrorError, MirrorKind},

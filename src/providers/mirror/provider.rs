@@ -280,7 +280,9 @@ impl Provider for Mirror {
                 Lifetime::Origin => Some(HEURISTIC_MIN),
             },
         };
-        max_age.map_or(Freshness::Any, |max_age| Freshness::MaxAge(max_age, StalePolicy::Serve))
+        // A frontend applies the policy itself, because it also reads indexes for immutable content.
+        let stale = if request.headers.contains_key(MAX_AGE) { StalePolicy::Serve } else { self.engine.site.stale };
+        max_age.map_or(Freshness::Any, |max_age| Freshness::MaxAge(max_age, stale))
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {

@@ -6,19 +6,20 @@
 //! | a denial of one name, such as a gated model; see `Preset::refusal` | 403 | stale |
 //! | another denial without credentials, by a bucket, a hub, a container registry or the origin of `--files` | absent | stale |
 //! | a rule of an upstream tier | 403 | 403, unless it is immutable |
+//! | a refusal that an upstream tier only relays | passed on | stale |
 //! | a denial of the node's credentials | 502 | stale |
 //! | any other 400, 401, 403, 405, 406 or 451 | passed on | stale |
 
 use std::time::Duration;
 
 use futures::StreamExt;
-use http::{Method, StatusCode};
+use http::{Method, StatusCode, header};
 use url::Url;
 
 use super::{config::MirrorKind, engine::Engine, fetch::Fetched, heads};
 use crate::{
     key::Key,
-    provider::{Body, UpdateError, content, deny::is_from_tier},
+    provider::{Body, UpdateError, content, deny::is_from_tier, tier::stated_cause},
     providers::origin::{client::chunks, error::OriginError},
 };
 
@@ -74,6 +75,7 @@ impl Engine {
             let is_absent = status == StatusCode::NOT_FOUND;
             return Err(if is_absent { UpdateError::NotFound } else { UpdateError::Refused(error.to_string()) });
         }
+        let is_relayed = stated_cause(response.headers()).is_some_and(|cause| cause.is_relayed);
         let is_absent = match &error {
             OriginError::NotFound => true,
             // A GET follows a refused HEAD, and has a body.
@@ -82,6 +84,7 @@ impl Engine {
             {
                 return Ok(fetched);
             }
+            OriginError::Denied(_) if is_relayed => false,
             OriginError::Denied(_) if http.has_credentials(&http.origin) => return Ok(fetched),
             OriginError::Denied(reason) if has_credentials => {
                 return Err(UpdateError::Unavailable(format!(
@@ -98,12 +101,18 @@ impl Engine {
         let hides_absences = site.prefix.is_empty()
             || matches!(self.kind, MirrorKind::Hf | MirrorKind::Oci)
             || reason.contains("<Code>AccessDenied</Code>");
-        if hides_absences && matches!(error, OriginError::Denied(_)) {
+        if hides_absences && !is_relayed && matches!(error, OriginError::Denied(_)) {
             site.remember(key, Some((StatusCode::NOT_FOUND, String::new())));
             return Ok(fetched);
         }
         let is_signed = url.query().is_some() && url.query() != site.resource(key).query().as_deref();
-        if has_credentials || is_signed || self.kind == MirrorKind::Oci || may_reveal_path(&http.origin, &reason) {
+        let may_quote = if is_relayed {
+            // The upstream tier has applied the same rule, and repeats a reason as plain text.
+            response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"))
+        } else {
+            !(has_credentials || is_signed || self.kind == MirrorKind::Oci || may_reveal_path(&http.origin, &reason))
+        };
+        if !may_quote {
             reason.clear();
         }
         site.remember(key, Some((status, reason)));

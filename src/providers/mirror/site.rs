@@ -1,7 +1,7 @@
 //! The state of one mirror that does not depend on its kind.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, SystemTime},
 };
 
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     fs::Durable,
     key::{Key, KeyError},
-    provider::{Answer, Body, Cluster, Report, Setting, empty, expiry::ANY_AGE, header_names::MAX_AGE},
+    provider::{Answer, Body, Cluster, Report, Setting, StalePolicy, empty, expiry::ANY_AGE, header_names::MAX_AGE},
     providers::origin::{client::OriginHttp, identity, tokens::TokenClient},
 };
 
@@ -43,6 +43,9 @@ pub(super) struct Site {
     pub(super) client: TokenClient,
     pub(super) rules: Vec<CacheRule>,
     pub(super) fallback: IndexFallback,
+    pub(super) stale: StalePolicy,
+    /// Whether the origin is a cluster, by its latest answer. `None` until this node has had one.
+    pub(super) is_tier: Mutex<Option<bool>>,
     pub(super) public_url: Option<Url>,
     pub(super) cluster: ArcSwapOption<Arc<dyn Cluster>>,
     pub(super) rewrites: Arc<Semaphore>,
@@ -77,6 +80,8 @@ impl Site {
             client: TokenClient::new(http),
             rules: config.rules.clone(),
             fallback: config.fallback,
+            stale: config.stale,
+            is_tier: Mutex::default(),
             public_url: config.public_url.clone(),
             cluster: ArcSwapOption::empty(),
             rewrites: Semaphore::new(REWRITES_MAX).into(),

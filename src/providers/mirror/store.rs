@@ -10,11 +10,13 @@ use super::{
     admission::admit,
     config::{MirrorConfig, MirrorError, MirrorKind},
     exchange::Reply,
+    outage::driver::staleness,
     rules::{CacheRule, lifetime},
+    stale::refusal,
 };
 use crate::{
     key::Key,
-    provider::{Body, Cluster, Freshness, Frontend, Mount},
+    provider::{Body, Cluster, Freshness, Frontend, Mount, StalePolicy},
     providers::{Files, FilesConfig},
 };
 
@@ -28,11 +30,11 @@ pub fn open_store(config: MirrorConfig) -> Result<Files, MirrorError> {
     if !config.is_store() {
         return Err(MirrorError::Origin("expected a directory or an s3:// URL".to_owned()));
     }
-    let MirrorConfig { name, files, rules, .. } = config;
+    let MirrorConfig { name, files, rules, stale, .. } = config;
     let files = Files::open(FilesConfig { key_depth: None, ..files })?;
     let files = expiring(files, rules);
     let Some(name) = name else { return Ok(files) };
-    let frontend = StoreFrontend { name, cluster: ArcSwapOption::empty() };
+    let frontend = StoreFrontend { name, stale, cluster: ArcSwapOption::empty() };
     Ok(files.mounted(Mount(Arc::new(frontend))))
 }
 
@@ -48,6 +50,7 @@ pub fn expiring(files: Files, rules: Vec<CacheRule>) -> Files {
 
 struct StoreFrontend {
     name: String,
+    stale: StalePolicy,
     cluster: ArcSwapOption<Arc<dyn Cluster>>,
 }
 
@@ -72,6 +75,12 @@ impl Frontend for StoreFrontend {
     async fn respond(&self, key: &Key, request: Request<Body>) -> Reply {
         let cluster = self.cluster.load_full().expect("a node attaches its mirrors before it accepts requests");
         admit(&**cluster, &self.name, key, request.extensions().get())?;
-        Ok(cluster.request(key, request).await?)
+        let response = cluster.request(key, request).await?;
+        match staleness(response.headers()) {
+            Some(cause) if self.stale == StalePolicy::Refuse && !cluster.origin_state(key).is_offline => {
+                Err(refusal(&**cluster, key, &cause))
+            }
+            _ => Ok(response),
+        }
     }
 }

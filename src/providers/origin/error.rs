@@ -8,7 +8,7 @@
 //! | unavailable | any other status, or no response |
 //!
 //! Only "not found" means that the origin has deleted a key. Messages reach anonymous clients, so they name the host and the
-//! status but never quote a response body.
+//! status but never quote a response body. An upstream tier states a reason that its own clients get too.
 //!
 //! **An error has one of four classes:** not found, denied, rate limited or unavailable. Only the first is a deletion.
 //! Forges also return 404 when a token loses access, so nothing is dropped if most keys vanish together.
@@ -23,7 +23,13 @@ use http::{HeaderMap, Response, StatusCode, header};
 use url::{Position, Url};
 
 use super::proxy::Proxy;
-use crate::{provider::UpdateError, providers::credentials::scrub};
+use crate::{
+    provider::{
+        UpdateError,
+        tier::{relayed_limit, stated_cause},
+    },
+    providers::credentials::scrub,
+};
 
 const TRANSPORT_ERROR: &str = "request to ";
 /// The backoff after an exhausted quota whose end is unknown. For a bare 429, the node chooses a short one.
@@ -49,7 +55,16 @@ pub(crate) enum OriginError {
 impl OriginError {
     /// Classifies a response that the caller cannot use.
     pub(crate) fn from_response(url: &Url, status: StatusCode, headers: &HeaderMap) -> Self {
-        Self::classify(responded(url, status), status, headers)
+        // Each tier of a loop adds the same explanation.
+        let Some(cause) = stated_cause(headers).filter(|_| status != StatusCode::LOOP_DETECTED) else {
+            return Self::classify(responded(url, status), status, headers);
+        };
+        match Self::classify(format!("{}: {}", responded(url, status), cause.reason), status, headers) {
+            Self::RateLimited { reason, after } if cause.is_relayed => {
+                Self::RateLimited { reason: relayed_limit(&reason), after }
+            }
+            error => error,
+        }
     }
 
     /// Classifies an S3 response, whose error code may contradict its status. Unknown codes are not quoted.
@@ -262,6 +277,17 @@ mod tests {
                 "{headers:?}"
             );
         }
+    }
+
+    #[test]
+    fn only_a_marked_response_can_explain_an_error_or_relay_a_limit() {
+        let stated =
+            [("retry-after", "9"), ("x-datad-reason", "a%0Ab"), ("x-datad-tier", "1"), ("x-datad-relayed", "1")];
+        let plain = "host:81 responded with 503 Service Unavailable";
+        let explained = format!("{plain}: ab");
+        assert_eq!(classify(503, &stated[..2]).to_string(), plain);
+        assert_eq!(classify(503, &stated[..3]).to_string(), explained);
+        assert_eq!(classify(503, &stated).to_string(), relayed_limit(&explained));
     }
 
     #[test]

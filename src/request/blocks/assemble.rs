@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use headers::{ContentLength, ContentRange, HeaderMapExt};
 use http::{Request, Response, request::Parts};
 
@@ -13,7 +14,7 @@ use super::{
 use crate::{
     key::Key,
     provider::{self, BLOCK_MAP, BlockMap, Body, CacheOutcome, ServedBy, digest::Digest},
-    request::{early_response::send, fetch_on_miss::RETRY, route::Router},
+    request::{early_response::send, fetch_on_miss::RETRY, pass_through, replay::Replay, route::Router},
     route_error::RouteError,
     runtime::Shared,
 };
@@ -42,7 +43,12 @@ pub(crate) async fn assemble(
     while let Some(map) = BlockMap::from_headers(file, response.headers()) {
         match with_body(shared, map, &request, response).await {
             Err(RouteError::NotFound { .. }) if restarts < RESTARTS_MAX => tokio::time::sleep(RETRY * restarts).await,
-            result => return result,
+            // The map may be outdated, and there is no space for the new one.
+            Err(error) => {
+                let body = &mut Replay::Kept(Bytes::new());
+                return Box::pin(pass_through::after(&error, shared, file, request, body)).await?.ok_or(error);
+            }
+            Ok(response) => return Ok(response),
         }
         restarts += 1;
         let request = Request::from_parts(request.clone(), provider::empty());

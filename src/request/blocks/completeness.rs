@@ -8,8 +8,8 @@ use std::time::Duration;
 use headers::{ContentRange, HeaderMapExt};
 use http::HeaderMap;
 
-use super::segment::is_cold;
 use crate::{
+    core::registry::HolderState,
     key::Key,
     provider::{
         BLOCK_MAP, Block, BlockMap,
@@ -32,6 +32,13 @@ pub(crate) fn is_partial(shared: &Shared, file: &Key, lifetime: Lifetime, respon
     !has_all_blocks(shared, map)
 }
 
+/// Returns whether this node holds the map of `file`, and the cluster lacks some of its blocks.
+pub(crate) async fn lacks_blocks(shared: &Shared, file: &Key) -> bool {
+    let source = shared.context.provider.as_ref().and_then(|provider| provider.block_source(file));
+    let Some(source) = source else { return false };
+    source.block_map(file).await.is_some_and(|map| !has_all_blocks(shared, map))
+}
+
 fn has_all_blocks(shared: &Shared, map: BlockMap) -> bool {
     let file = map.version().file.clone();
     let now = shared.context.uptime();
@@ -47,6 +54,11 @@ fn has_all_blocks(shared: &Shared, map: BlockMap) -> bool {
     }
     shared.routing.blocks.complete().insert(file, map, now, reuse);
     true
+}
+
+/// Returns whether no node holds or fetches `block`.
+pub(crate) fn is_cold(shared: &Shared, block: &Key) -> bool {
+    !shared.lookup.live_holders(block).iter().any(|(_, state)| state.is_there() || *state == HolderState::Fetching)
 }
 
 /// Returns whether the body of `response` begins with a block that has to come from the origin.

@@ -36,6 +36,6 @@ pub(crate) use self::{
     admission::fits_in_cache,
     assemble::{Confirmed, assemble, needs_assembly},
     checksums::report_corrupt,
-    segment::is_cold,
+    completeness::is_cold,
     verify::verify,
 };

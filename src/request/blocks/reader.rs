@@ -17,6 +17,7 @@ use tracing::{Instrument, info, warn};
 use super::{
     admission::{fits_in_cache, has_space},
     checksums::Checksums,
+    completeness::is_cold,
     segment::{self, Opened, Preference},
 };
 use crate::{
@@ -216,7 +217,7 @@ fn sequential_bytes(shared: &Shared, map: &BlockMap, offset: u64) -> u64 {
     let block_bytes = map.block_bytes();
     let before = (1..=SPARSE_PREFETCH_BYTES / block_bytes).map_while(|blocks| offset.checked_sub(blocks * block_bytes));
     let segments = before.flat_map(|start| map.segments(start..start + 1));
-    let cached = segments.take_while(|segment| !segment::is_cold(shared, &segment.block)).count() as u64;
+    let cached = segments.take_while(|segment| !is_cold(shared, &segment.block)).count() as u64;
     if cached < SEQUENTIAL_BLOCKS { 0 } else { cached * block_bytes }
 }
 

@@ -9,11 +9,18 @@ use ring::digest;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::checksums::{Checksums, report_mismatch};
+use super::{
+    checksums::{Checksums, report_mismatch},
+    completeness::is_cold,
+};
 use crate::{
-    core::registry::HolderState,
     key::Key,
-    provider::{self, Block, Body, DataVersion, Segment, UpdateError, header_names::SHA256, version_in},
+    provider::{
+        self, Block, Body, Segment, UpdateError,
+        header_names::SHA256,
+        tier::{OriginCall, UpstreamAge, is_confirmed_within},
+        version_in,
+    },
     request::{
         early_response::send,
         fetch_on_miss::{Wanted, ensure},
@@ -22,9 +29,6 @@ use crate::{
     route_error::{Attempt, AttemptError, RouteError},
     runtime::{Shared, ports::updater::Interest},
 };
-
-/// The resolution of the time in a version.
-const CLOCK_TICK: Duration = Duration::from_millis(1);
 
 /// Where to read a block that no node holds or fetches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,14 +42,15 @@ pub(super) enum Preference {
 /// The bytes of a segment.
 pub(super) struct Opened {
     pub(super) body: Body,
-    /// Whether the origin has sent them for this request, and so still has their version.
+    /// Whether the origin has sent them for this request, and so still has their version. The copy of an upstream tier does not count.
     pub(super) is_confirmed: bool,
 }
 
-impl Opened {
-    fn from_origin(body: Body) -> Self {
-        Self { body, is_confirmed: true }
-    }
+/// Why a segment cannot be read directly from the origin.
+enum DirectFailure {
+    /// The origin no longer has its version.
+    Outdated,
+    Other,
 }
 
 /// Returns the bytes of `segment`.
@@ -61,19 +66,27 @@ pub(super) async fn open(
 ) -> Result<Opened, RouteError> {
     let expected = checksums.zip(Block::parse(&segment.block));
     let expected = expected.as_ref();
+    let mut direct = None;
     if preference == Preference::Origin && is_cold(&shared, &segment.block) {
-        return match checked_from_origin(&shared, &segment, expected).await {
-            Some(body) => Ok(Opened::from_origin(body)),
+        match checked_from_origin(&shared, &segment, expected).await {
+            Ok(opened) => return Ok(opened),
             // Another node may reach the origin. If not, the leader classifies and caches the failure.
-            None => from_cluster(&shared, &segment, client, expected).await,
-        };
-    }
-    match from_cluster(&shared, &segment, client, expected).await {
-        Err(error @ (RouteError::Failed { .. } | RouteError::Pending { .. })) => {
-            checked_from_origin(&shared, &segment, expected).await.map(Opened::from_origin).ok_or(error)
+            Err(failure) => direct = Some(failure),
         }
-        result => result,
     }
+    let error = match from_cluster(&shared, &segment, client, expected).await {
+        Err(error @ (RouteError::Failed { .. } | RouteError::Pending { .. })) => error,
+        result => return result,
+    };
+    let direct = match direct {
+        Some(failure) => Err(failure),
+        None => checked_from_origin(&shared, &segment, expected).await,
+    };
+    direct.map_err(|failure| match failure {
+        // A full leader declines the fetch, so it cannot find that out.
+        DirectFailure::Outdated => RouteError::NotFound { key: segment.block },
+        DirectFailure::Other => error,
+    })
 }
 
 /// Starts the fetch of a cold block in the background. A failure surfaces when the block is read.
@@ -88,10 +101,6 @@ pub(super) fn prefetch(shared: &Arc<Shared>, block: Key) {
             ensure(&node, &Wanted { deadline, interest: Interest::BACKGROUND, ..Wanted::for_request(&block, 0) }).await;
         node.routing.blocks.finish_prefetch(&block);
     });
-}
-
-pub(crate) fn is_cold(shared: &Shared, block: &Key) -> bool {
-    !shared.lookup.live_holders(block).iter().any(|(_, state)| state.is_there() || *state == HolderState::Fetching)
 }
 
 async fn from_cluster(
@@ -122,8 +131,10 @@ async fn from_cluster(
     } else {
         // A response from a running download has no version yet.
         let now_ms = shared.context.world.unix_ms();
-        let is_new = |version: DataVersion| version.age(now_ms).is_some_and(|age| age <= began.elapsed() + CLOCK_TICK);
-        let is_confirmed = version_in(response.headers()).is_none_or(is_new);
+        let is_confirmed = match version_in(response.headers()) {
+            Some(version) => version.age(now_ms).is_some_and(|age| is_confirmed_within(age, began.elapsed())),
+            None => UpstreamAge::of(response.headers()).is_current(began.elapsed()),
+        };
         return Ok(Opened { body: response.into_body(), is_confirmed });
     };
     let attempts = vec![Attempt::new(shared.context.name.clone(), error)];
@@ -135,38 +146,45 @@ async fn checked_from_origin(
     shared: &Shared,
     segment: &Segment,
     expected: Option<&(Checksums, Block)>,
-) -> Option<Body> {
+) -> Result<Opened, DirectFailure> {
     let Some((checksums, block)) = expected else { return from_origin(shared, segment).await };
-    let _permit = shared.routing.blocks.buffers.acquire().await.ok()?;
-    let mut body =
-        from_origin(shared, &Segment { block: segment.block.clone(), range: 0..block.range.end - block.range.start })
-            .await?;
+    let _permit = shared.routing.blocks.buffers.acquire().await.map_err(|_| DirectFailure::Other)?;
+    let whole = Segment { block: segment.block.clone(), range: 0..block.range.end - block.range.start };
+    let Opened { mut body, is_confirmed } = from_origin(shared, &whole).await?;
     let mut hasher = digest::Context::new(&digest::SHA256);
     let mut offset = 0;
     let mut wanted = Vec::new();
     while let Some(frame) = body.frame().await {
-        let chunk = frame.ok()?.into_data().unwrap_or_default();
+        let chunk = frame.map_err(|_| DirectFailure::Other)?.into_data().unwrap_or_default();
         let [start, end] = [segment.range.start, segment.range.end]
             .map(|at| at.saturating_sub(offset).min(chunk.len() as u64) as usize);
         wanted.extend_from_slice(&chunk[start..end]);
         hasher.update(&chunk);
         offset += chunk.len() as u64;
     }
-    checksums.matches(block, hasher.finish().as_ref()).then(|| provider::full(wanted))
+    if !checksums.matches(block, hasher.finish().as_ref()) {
+        return Err(DirectFailure::Other);
+    }
+    Ok(Opened { body: provider::full(wanted), is_confirmed })
 }
 
 /// Reads from the origin, within its own rate limit and the operator's.
-async fn from_origin(shared: &Shared, Segment { block, range }: &Segment) -> Option<Body> {
+async fn from_origin(shared: &Shared, Segment { block, range }: &Segment) -> Result<Opened, DirectFailure> {
     let origins = &shared.routing.origins;
     let limit = shared.context.config.request_patience;
-    let source = shared.context.provider.as_ref()?.block_source(block)?;
-    if origins.rate_limit(block).is_some() {
-        return None;
+    let source = shared.context.provider.as_ref().and_then(|provider| provider.block_source(block));
+    let source = source.filter(|_| origins.rate_limit(block).is_none()).ok_or(DirectFailure::Other)?;
+    tokio::time::sleep(origins.reserve(block, limit).ok_or(DirectFailure::Other)?).await;
+    let began = Instant::now();
+    let read = OriginCall::for_part().run(source.read_uncached(block, range.clone()));
+    let (result, upstream) = timeout(limit, read).await.map_err(|_| DirectFailure::Other)?;
+    let error = match result {
+        Ok(body) => return Ok(Opened { body, is_confirmed: upstream.is_current(began.elapsed()) }),
+        Err(error) => error,
+    };
+    debug!(%block, %error, "cannot read a block directly from the origin");
+    if matches!(error, UpdateError::Later { .. }) {
+        origins.record(block, Some(&error));
     }
-    tokio::time::sleep(origins.reserve(block, limit)?).await;
-    let result = timeout(limit, source.read_uncached(block, range.clone())).await.ok()?;
-    if let Err(error @ UpdateError::Later { .. }) = &result {
-        origins.record(block, Some(error));
-    }
-    result.inspect_err(|error| debug!(%block, %error, "cannot read a block directly from the origin")).ok()
+    Err(if matches!(error, UpdateError::NotFound) { DirectFailure::Outdated } else { DirectFailure::Other })
 }

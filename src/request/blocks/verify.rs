@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 use super::{
     admission::{fits_in_cache, has_space},
     checksums::{Checksums, FileHasher, report_corrupt},
+    completeness::is_cold,
     reader::Reader,
-    segment::is_cold,
 };
 use crate::{
     provider::{BlockMap, Body, BodyError, body, content::Supplier, digest::Digest, is_resumption},

@@ -47,9 +47,7 @@ impl Router {
         let asked_at = self.shared.context.uptime();
         let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
         let scope = scoped.map_or_else(Scope::all, |(scoped, body)| scoped.scope_of(&self.parts, body));
-        let context = &self.shared.context;
-        let is_repository = context.provider.as_ref().is_some_and(|provider| provider.scoped(&self.key).is_some());
-        let wait = if is_repository { context.long_wait } else { self.policy.wait };
+        let wait = self.shared.context.wait_for(&self.key);
         let terms = ValidationTerms { scope, max_age, wait, awaits: self.awaits() };
         let validated = Box::pin(revalidate(&self.shared, &self.key, &terms, candidates));
         let validated = timeout_at(self.deadline, without_slot(validated)).await;

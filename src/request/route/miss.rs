@@ -21,6 +21,7 @@ use crate::{
     net::wire::Ensured,
     provider::{AT_LEAST, AtLeast, FetchQuota, MissPolicy, OriginProbe, is_sparse_read},
     request::{
+        backoffs,
         fetch_missing::{Renewed, renew},
         fetch_on_miss::{RETRY, Wanted, ensure},
         holders::until_reachable,
@@ -46,6 +47,7 @@ impl Router {
         let shared = &self.shared;
         let key = &self.key;
         loop_check::check(shared, key, &self.parts, || shared.lookup.fetchers(key)).await?;
+        Box::pin(backoffs::end_for_tier(shared, key, &self.parts)).await;
         let (notify, readable) = watch::channel(None);
         match self.miss_policy() {
             Some(policy) if self.relays_first(policy) => {

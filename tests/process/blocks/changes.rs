@@ -1,6 +1,9 @@
 //! The origin changes a file of which the cluster holds some blocks, or all.
 
-use super::{Answer, Cluster, MIB, Origin, Serve, assert_serves, eventually, request, until_stored, use_small_blocks};
+use super::{
+    Answer, Cluster, MIB, Origin, Serve, assert_serves, eventually, full::SmallDisk, request, until_stored,
+    use_small_blocks,
+};
 
 const FILE: &str = "table.parquet";
 const RELOAD: &[(&str, &str)] = &[("cache-control", "no-cache")];
@@ -35,6 +38,66 @@ async fn a_partly_held_file_follows_its_origin_at_once() {
     until_stored(&cluster, FILE, 1, 2).await;
     let content = origin.put(FILE, 6 * MIB);
     assert_serves(&cluster.nodes[0], FILE, &content).await;
+}
+
+#[tokio::test]
+async fn a_lower_tier_does_not_mix_its_upstreams_old_copy_with_the_new_version() {
+    let origin = Origin::start().await;
+    let upper = start(&origin, 1, &[]).await;
+    let url = format!("http://127.0.0.1:{}", upper.nodes[0].http);
+    let lower = Cluster::start_with(1, DEFAULTS, &["--files", &url], use_small_blocks).await;
+    let mut content = origin.put(FILE, 6 * MIB);
+    assert_serves(&upper.nodes[0], FILE, &content).await;
+    until_refilled(&upper, content.len()).await;
+    content = origin.put(FILE, 5 * MIB);
+    assert_eq!(request(&lower.nodes[0], "HEAD", FILE, &[]).await.header("content-length"), content.len().to_string());
+    // A query begins with an unknown file, with the start of a missing block, and with the end of one.
+    for start in [0, 2 * MIB, 4 * MIB - 100] {
+        assert_serves(&upper.nodes[0], FILE, &content).await;
+        until_refilled(&upper, content.len()).await;
+        lower.until_stored().await;
+        content = origin.put(FILE, 6 * MIB);
+        for range in [start..(start / MIB + 1) * MIB, 0..MIB] {
+            let bytes = format!("bytes={}-{}", range.start, range.end - 1);
+            let found = request(&lower.nodes[0], "GET", FILE, &[("range", &bytes)]).await;
+            assert!(found.body == content[range], "{bytes} is outdated: {:?}", found.headers);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_full_node_follows_a_partly_held_file_that_is_overwritten_or_deleted() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let origin = Origin::start().await;
+    let options = ["--files", &origin.url, "--disk-high", "0.5", "--disk-low", "0.4", "--last-copies", "keep"];
+    let cluster = Cluster::start_with(1, DEFAULTS, &options, |node| {
+        use_small_blocks(node);
+        node.use_data(disk.path());
+    })
+    .await;
+    let node = &cluster.nodes[0];
+    origin.put(FILE, 6 * MIB);
+    // The first range of an unknown file may bypass the cache.
+    for _ in 0..2 {
+        read_block(node, 0).await;
+        cluster.until_held(FILE, 1).await;
+    }
+    until_stored(&cluster, FILE, 1, 1).await;
+    disk.fill();
+    eventually("new keys are refused", || async {
+        let members = node.ask(&["members", "--json"]).await.unwrap();
+        serde_json::from_str::<serde_json::Value>(&members).unwrap()[0]["accepting"] == false
+    })
+    .await;
+    for block in [3, 0] {
+        let content = origin.put(FILE, 6 * MIB);
+        let found = read_block(node, block).await;
+        assert!(found.body == content[block * MIB..][..MIB], "block {block}: {} {:.300}", found.status, found.text());
+    }
+    origin.delete(FILE);
+    for block in [3, 0] {
+        assert_eq!(read_block(node, block).await.status, 404, "block {block}");
+    }
 }
 
 #[tokio::test]

@@ -102,3 +102,25 @@ fn invalid_and_colliding_mirrors_are_usage_errors() {
         assert!(output.status.code() == Some(2) && error.contains(reason), "{options}: {error}");
     }
 }
+
+#[tokio::test]
+async fn stale_refuse_applies_to_a_web_server_and_a_directory() {
+    let origin = super::registry::Registry::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    origin.put("/a", "a");
+    std::fs::write(folder.path().join("a"), "a").unwrap();
+    let table = |name: &str, url: &str| {
+        format!("[mirror.{name}]\nkind = 'files'\nurl = '{url}'\nmax_age = '0s'\nstale = 'refuse'\n")
+    };
+    let settings = [config(), table("web", &origin.url), table("local", folder.path().to_str().unwrap())].concat();
+    let cluster = Cluster::start(1, &settings, &[]).await;
+    let port = cluster.nodes[0].http;
+    for status in [200, 503] {
+        for path in ["/web/a", "/local/a"] {
+            assert_eq!(get(port, path).await.status, status, "{path}");
+        }
+        cluster.until_stored().await;
+        origin.state().outage = Some(500);
+        let _ = std::fs::remove_file(folder.path().join("a"));
+    }
+}

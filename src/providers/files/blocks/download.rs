@@ -101,6 +101,12 @@ impl Files {
         Ok(self.downloads.track(key, block, Content { metadata, representation: Representation::default(), bytes }))
     }
 
+    /// Returns whether a file of this size may end up in blocks.
+    pub(in crate::providers::files) fn may_split(&self, size: u64) -> bool {
+        let is_sparse = self.blocks == BlockConfig::default() && size >= SPARSE_FILE_BYTES_MIN;
+        is_sparse || self.blocks.threshold_bytes.is_some_and(|threshold| size >= threshold)
+    }
+
     /// Returns whether `name` should get small blocks if it is large.
     fn is_sparse(&self, name: &Key, held: Option<&Object>, context: &UpdateContext) -> bool {
         let is_read_sparsely = match held {

@@ -2,6 +2,7 @@
 
 use http::{Response, header, request::Parts};
 use object_store::GetRange;
+use tokio::time::Instant;
 
 use super::late_range::into_body;
 use crate::{
@@ -19,8 +20,10 @@ impl Files {
     pub(super) async fn serve_first_range(&self, name: &Key, request: &Parts) -> Option<Response<Body>> {
         let wanted = small_range(request.headers.get(header::RANGE)?.to_str().ok()?)?;
         let permit = self.downloads.try_acquire_first(name)?;
+        let began = Instant::now();
         let (content, upstream) = OriginCall::default().run(self.source.read_current_range(name, &wanted)).await;
-        let Content { metadata, representation, bytes } = content?;
+        // The file may turn out to be split, and the next range would then be checked with the real origin.
+        let Content { metadata, representation, bytes } = content.filter(|_| upstream.is_current(began.elapsed()))?;
         let object = Object::announced(name, metadata, representation);
         let (mut response, range) = head_of(request, &object).ok()?;
         // The client's conditions may select something else.
@@ -28,7 +31,6 @@ impl Files {
             return None;
         }
         response.headers_mut().remove(BLOCK_MAP);
-        upstream.mark(response.headers_mut());
         Some(response.map(|_| guarded(into_body(bytes), permit)))
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     key::Key,
     provider::{
         BLOCK_MAP, BlockMap, Body, ServeError, VERSION,
-        header_names::{DIGEST, SPLIT},
+        header_names::{DIGEST, SHA256, SPLIT},
     },
     providers::{
         files::{content::Content, manifest::Object},
@@ -68,6 +68,8 @@ fn respond(file: &Key, request: &Parts, stored: &HeaderMap) -> Option<Response<B
         }
     }
     let headers = response.headers_mut();
+    // That is the hash of the stub.
+    headers.remove(SHA256);
     if range.is_some() {
         headers.remove(header::CONTENT_LENGTH);
     } else {

@@ -1,18 +1,19 @@
 //! Fallbacks for a key without a copy: another variant, or the origin's remembered answer.
 
-use std::sync::OnceLock;
+use std::{sync::OnceLock, time::Duration};
 
 use async_trait::async_trait;
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use http::{HeaderName, HeaderValue, Method, header};
+use tokio::time::timeout;
 
 use super::{
     decide::Kind,
-    driver::{Equal, Fallback, staleness},
+    driver::{Equal, Fallback, UNAVAILABLE, staleness},
 };
 use crate::{
     key::Key,
-    provider::{Body, deny::is_from_tier},
+    provider::{Body, VALIDATION, deny::is_from_tier},
     providers::mirror::{
         exchange::{ALWAYS_VALIDATE, Exchange, Reply},
         heads,
@@ -22,18 +23,23 @@ use crate::{
     route_error::RouteError,
 };
 
+/// How long a variant is validated once the request for the current answer has failed by its silence. The check then goes on.
+const LATE_VALIDATION_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Requests a variant with this lifetime.
+type Open<'a> = dyn Fn(Lifetime) -> BoxFuture<'a, Option<Reply>> + Sync + 'a;
+
 /// A held variant that the client can use.
 pub(in crate::providers::mirror) struct Variant<'a> {
-    validation: BoxFuture<'a, Option<Reply>>,
-    reply: Option<Reply>,
+    open: &'a Open<'a>,
+    validated: Option<Reply>,
     /// Has the cause if the validation ends with a stale removal.
     stale: &'a OnceLock<HeaderValue>,
 }
 
 impl<'a> Variant<'a> {
-    /// `validation` validates the variant, and returns it.
-    pub(crate) fn new(exchange: &Exchange<'a>, validation: BoxFuture<'a, Option<Reply>>) -> Self {
-        Self { validation, reply: None, stale: exchange.stale }
+    pub(crate) fn new(exchange: &Exchange<'a>, open: &'a Open<'a>) -> Self {
+        Self { open, validated: None, stale: exchange.stale }
     }
 }
 
@@ -44,13 +50,23 @@ impl Fallback<Body> for Variant<'_> {
     }
 
     async fn validate(&mut self) -> Option<HeaderValue> {
-        self.reply = self.validation.as_mut().await;
-        let marked = self.reply.as_ref()?.as_ref().ok().and_then(|response| staleness(response.headers()));
+        self.validated = (self.open)(ALWAYS_VALIDATE).await;
+        let marked = self.validated.as_ref()?.as_ref().ok().and_then(|response| staleness(response.headers()));
         marked.or_else(|| self.stale.get().cloned())
     }
 
     async fn serve(&mut self) -> Option<Reply> {
-        self.reply.take()
+        if self.validated.is_some() {
+            return self.validated.take();
+        }
+        if let Ok(reply) = timeout(LATE_VALIDATION_TIMEOUT, (self.open)(ALWAYS_VALIDATE)).await {
+            return reply;
+        }
+        let mut reply = (self.open)(Lifetime::Forever).await?;
+        if let Ok(response) = &mut reply {
+            response.headers_mut().insert(VALIDATION, UNAVAILABLE);
+        }
+        Some(reply)
     }
 }
 
@@ -63,15 +79,25 @@ impl Exchange<'_> {
         method: &Method,
         conditions: &[HeaderName],
     ) -> Reply {
-        let fetch = Box::pin(self.route_listed(key, lifetime, method, conditions));
+        let fetch = Box::pin(self.watched(key, Box::pin(self.route_listed(key, lifetime, method, conditions))));
         let accept = self.request.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-        match self.other_variant(key, accept.unwrap_or("*/*")).filter(|other| self.cluster.is_held(other)) {
+        match &self.other_variant(key, accept.unwrap_or("*/*")).filter(|other| self.cluster.is_held(other)) {
             Some(other) => {
-                let validation = async { Some(self.route_listed(&other, ALWAYS_VALIDATE, method, conditions).await) };
-                self.with_fallback(fetch, &mut Variant::new(self, Box::pin(validation))).await
+                let open = |lifetime| self.route_listed(other, lifetime, method, conditions).map(Some).boxed();
+                self.with_fallback(fetch, &mut Variant::new(self, &open)).await
             }
             None => self.with_fallback(fetch, &mut Equal(Box::pin(self.remembered(key, method)))).await,
         }
+    }
+
+    /// Runs the `fetch` of `key`, and tells all fallbacks of this exchange if it fails by its silence.
+    pub(crate) async fn watched(&self, key: &Key, mut fetch: BoxFuture<'_, Reply>) -> Reply {
+        tokio::select! {
+            biased;
+            reply = &mut fetch => return reply,
+            () = self.cluster.until_fetch_fails(key) => self.silence.cancel(),
+        }
+        fetch.await
     }
 
     async fn remembered(&self, key: &Key, method: &Method) -> Option<Reply> {

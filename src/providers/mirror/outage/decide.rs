@@ -8,7 +8,10 @@ pub(crate) use crate::provider::FallbackKind as Kind;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Current {
     Pending,
+    /// It has outlasted the validation timeout, but the origin may only be slow.
     Overdue,
+    /// It goes on, but has failed by its silence.
+    Silent,
     /// The origin has just sent content.
     Delivered,
     Cached,
@@ -16,6 +19,12 @@ pub(crate) enum Current {
     /// By a rule, a quota or the origin.
     Refused,
     Failed,
+}
+
+impl Current {
+    pub(crate) fn is_running(self) -> bool {
+        matches!(self, Self::Pending | Self::Overdue | Self::Silent)
+    }
 }
 
 /// The validation of the index, the pointer or the variant.
@@ -73,6 +82,8 @@ pub(crate) struct Facts {
     pub(crate) probe: Probe,
     /// Another request to the origin has just failed.
     pub(crate) is_origin_failing: bool,
+    /// The operator has set a validation timeout.
+    pub(crate) has_timeout: bool,
 }
 
 /// What to do next.
@@ -106,7 +117,9 @@ pub(crate) fn decide(facts: Facts) -> Step {
     match (facts.kind, facts.current) {
         (_, Current::Delivered | Current::Refused) => Step::Current,
         (_, Current::Pending) if !is_stale => Step::Current,
-        (Kind::Equal, current) => fall_back_if(matches!(current, Current::Overdue | Current::Failed)),
+        (Kind::Equal | Kind::Variant, Current::Silent) => Step::FallBack,
+        (Kind::Equal, Current::Overdue) => fall_back_if(facts.has_timeout),
+        (Kind::Equal, current) => fall_back_if(current == Current::Failed),
         (Kind::Variant, Current::Cached) => Step::Current,
         // The held variant tells an outage from a removal, and from one slow response.
         (Kind::Variant, _) if facts.validation == Validation::Unknown => Step::Validate,
@@ -140,7 +153,7 @@ fn decide_on_older(facts: Facts) -> Step {
 
 /// Keeps a slow origin from delaying an answer that is ready.
 fn slow_probe(facts: Facts) -> SlowProbe {
-    let has_answer = !matches!(facts.current, Current::Pending | Current::Overdue);
+    let has_answer = !facts.current.is_running();
     if !has_answer || facts.held == Held::Better(Some(Missing::Wanted)) {
         return SlowProbe::IsAwaited;
     }
@@ -181,12 +194,12 @@ mod tests {
             held: Held::Unknown,
             probe: Probe::Unknown,
             is_origin_failing: false,
+            has_timeout: false,
         }];
         let all =
             vary(all, &[Kind::Equal, Kind::Variant, Kind::Earlier, Kind::Steered], |it, kind| Facts { kind, ..it });
-        let all = vary(all, &[Pending, Overdue, Delivered, Cached, Absent, Refused, Failed], |it, current| Facts {
-            current,
-            ..it
+        let all = vary(all, &[Pending, Overdue, Silent, Delivered, Cached, Absent, Refused, Failed], |it, current| {
+            Facts { current, ..it }
         });
         let all = vary(
             all,
@@ -200,6 +213,7 @@ mod tests {
             probe,
             ..it
         });
+        let all = vary(all, &[false, true], |it, has_timeout| Facts { has_timeout, ..it });
         let mut all = vary(all, &[false, true], |it, is_origin_failing| Facts { is_origin_failing, ..it });
         all.retain(select);
         assert!(!all.is_empty());
@@ -248,6 +262,17 @@ mod tests {
                 let has_failed =
                     it.current == Current::Failed || it.validation == Validation::Failed || it.probe == Probe::Failed;
                 matches!(it.kind, Kind::Earlier | Kind::Steered) && !has_failed
+            },
+            |step| step != Step::FallBack,
+        );
+    }
+
+    #[test]
+    fn without_a_timeout_a_slow_response_gets_no_fallback() {
+        for_all(
+            |it| {
+                let is_slow = matches!(it.current, Current::Pending | Current::Overdue);
+                is_slow && !it.has_timeout && !it.validation.is_stale() && it.probe != Probe::Failed
             },
             |step| step != Step::FallBack,
         );

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::decide::{Current, Facts, Held, Kind, Missing, Probe, SlowProbe, Step, Validation, decide};
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
 };
 
 const TIMEOUT: HeaderValue = HeaderValue::from_static("timeout");
-const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
+pub(super) const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
 
 pub(crate) type Outcome<B> = Result<Response<B>, MountError>;
 
@@ -98,13 +99,18 @@ impl Exchange<'_> {
         let mut cause = fallback.index().and_then(staleness);
         let mut missing = None;
         let mut answer = None;
+        // Something older would be refused, while the current answer may still be of use.
+        let is_ruled_out = matches!(fallback.kind(), Kind::Earlier | Kind::Steered) && self.refuses_stale();
         let mut facts = Facts {
             kind: fallback.kind(),
             current: Current::Pending,
-            validation: fallback.index().map_or(Validation::Unknown, validation_of),
-            held: Held::Unknown,
+            validation: fallback
+                .index()
+                .map_or(Validation::Unknown, |index| validation_of(index, self.began.elapsed())),
+            held: if is_ruled_out { Held::NothingBetter } else { Held::Unknown },
             probe: Probe::Unknown,
             is_origin_failing: origin.is_failing || self.recent_failure(self.key).is_some(),
+            has_timeout: origin.has_timeout,
         };
         'steps: loop {
             let step = decide(facts);
@@ -120,6 +126,9 @@ impl Exchange<'_> {
                     outcome = &mut current, if answer.is_none() => {
                         facts.current = classify(&outcome, is_for_content);
                         answer = Some(outcome);
+                    }
+                    () = self.silence.cancelled(), if matches!(facts.current, Current::Pending | Current::Overdue) => {
+                        facts.current = Current::Silent;
                     }
                     finding = &mut work => break finding,
                 }
@@ -156,7 +165,7 @@ impl Exchange<'_> {
         wait: Duration,
     ) -> Finding<B> {
         match decide(facts) {
-            Step::Current if facts.current == Current::Overdue => pending().await,
+            Step::Current if facts.current != Current::Pending => pending().await,
             Step::Current => {
                 sleep(wait).await;
                 Finding::Overdue
@@ -195,7 +204,8 @@ impl Exchange<'_> {
         let mut request = self.request.clone();
         request.method = Method::GET;
         request.extensions.insert(OriginProbe);
-        let exchange = Exchange { request: &request, stale: &OnceLock::new(), ..self.clone() };
+        let silence = &CancellationToken::new();
+        let exchange = Exchange { request: &request, stale: &OnceLock::new(), silence, ..self.clone() };
         let reply = if kind == Missing::Large {
             exchange.route_stored(key, Lifetime::Forever, &Method::HEAD, &[]).await
         } else {
@@ -218,7 +228,9 @@ impl Exchange<'_> {
         if is_overdue {
             self.cluster.report(self.key, Report::TimedOut);
         }
-        self.cluster.report(self.key, Report::FellBack(facts.kind));
+        if !self.refuses_stale() {
+            self.cluster.report(self.key, Report::FellBack(facts.kind));
+        }
         let _ = self.stale.set(cause.unwrap_or(if is_overdue { TIMEOUT } else { UNAVAILABLE }));
         if let (Ok(response), Kind::Earlier | Kind::Steered) = (&mut outcome, facts.kind) {
             expiry::set_max_age(response.headers_mut(), Duration::ZERO);
@@ -252,10 +264,13 @@ fn classify<B>(outcome: &Outcome<B>, is_content: bool) -> Current {
     }
 }
 
-fn validation_of(index: &HeaderMap) -> Validation {
+/// Returns what `index` shows about the origin. The request has `waited` so long for it.
+fn validation_of(index: &HeaderMap, waited: Duration) -> Validation {
     match index.get(VALIDATION) {
         Some(state) if state != FRESH => validation_by_cause(state),
         Some(_) if index.get(header::AGE).is_none_or(|age| age == "0") => Validation::Passed,
+        // The age counts from the start of a slow check, which has only just been answered.
+        Some(_) if waited.as_secs() > 0 => Validation::Passed,
         _ => Validation::Unknown,
     }
 }
@@ -265,6 +280,6 @@ fn validation_by_cause(cause: &HeaderValue) -> Validation {
 }
 
 /// Returns why a response is stale.
-pub(super) fn staleness(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(in crate::providers::mirror) fn staleness(headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(VALIDATION).filter(|state| *state != FRESH).cloned()
 }

@@ -22,6 +22,7 @@ use crate::{
         holdings::{EARLIER_MAX, Holdings},
         preset::Preset,
         site::Site,
+        stale,
     },
     route_error::RouteError,
 };
@@ -86,6 +87,9 @@ impl Exchange<'_> {
         path_of: &(dyn Fn(&str) -> String + Sync),
     ) -> Reply {
         if let Some(cause) = staleness(pointer.headers()) {
+            if self.refuses_stale() {
+                return Err(stale::refusal(&*self.cluster, self.key, &cause));
+            }
             let _ = self.stale.set(cause);
         }
         let current = Box::pin(serve_path(self, pointer, path_of(pointer.body())));

@@ -78,7 +78,14 @@ impl Preset for Cargo {
         };
         let versions = index(name, fetch.url(&format!("{}/{name}", prefix(name))), list_versions);
         let Some(version) = version else { return fetch.document(&versions).await };
-        let Link { url: spelling, digest } = fetch.link(&versions, version).await?;
+        let Link { url: spelling, digest } = match fetch.link(&versions, version).await {
+            Err(UpdateError::NotFound | UpdateError::Unavailable(_) | UpdateError::Later { .. })
+                if fetch.site.is_tier() == Some(true) =>
+            {
+                return fetch.unlisted(&fetch.url(&format!("crates/{name}/{version}/download"))).await;
+            }
+            link => link?,
+        };
         let checksum = digest.as_ref().map_or("", |digest| &digest.hex);
         let url = download_url(&fetch.link(&config, "dl").await?.url, &spelling, version, checksum);
         // Unlike a link in a package's metadata, this host is the registry's own choice.

@@ -137,10 +137,11 @@ impl Preset for Npm {
         if !is_tarball(fetch.path) {
             return fetch.document(&index).await;
         }
-        match fetch.artifact(&index, rest).await? {
+        let usual = fetch.url(&format!("{package}/{DASH}/{rest}"));
+        match fetch.artifact(&index, rest, &usual).await? {
             Some(fetched) => Ok(fetched),
             // A registry's CDN serves a new tarball before it lists it.
-            None => fetch.file(&format!("{package}/{DASH}/{rest}")).await,
+            None => fetch.send(&usual).await,
         }
     }
 

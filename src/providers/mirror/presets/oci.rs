@@ -12,7 +12,7 @@ mod manifests;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -23,7 +23,7 @@ use crate::{
         mirror::{
             accept,
             escape::EMPTY,
-            exchange::{ALWAYS_VALIDATE, Exchange, Reply, is_failure},
+            exchange::{Exchange, Reply, is_failure},
             fetch::{Fetch, Fetched},
             format::{Format, json_with},
             holdings::Holdings,
@@ -33,7 +33,7 @@ use crate::{
             rules::Lifetime,
             site::Site,
         },
-        origin::tokens::SentToken,
+        origin::{client::Redirects, tokens::SentToken},
     },
 };
 
@@ -182,9 +182,8 @@ impl Preset for Oci {
             (PING, ..) => json_response(StatusCode::OK, &json!({})),
             (_, "tags", _) if !exchange.cluster.is_held(exchange.key) => {
                 let current = Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key)));
-                exchange
-                    .with_fallback(current, &mut Variant::new(exchange, Box::pin(serve_other_variant(exchange))))
-                    .await?
+                let open = |lifetime| serve_other_variant(exchange, lifetime).boxed();
+                exchange.with_fallback(current, &mut Variant::new(exchange, &open)).await?
             }
             (_, "tags", _) => Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key))).await?,
             (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
@@ -213,8 +212,8 @@ async fn serve_tag(exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
     exchange.serve_target(&Oci, exchange.key, &pointer, &path_of).await
 }
 
-/// Validates the tag as clients with another `Accept` header have got it, and returns a manifest that this client accepts.
-async fn serve_other_variant(exchange: &Exchange<'_>) -> Option<Reply> {
+/// Reads the tag as clients with another `Accept` header have got it, and returns a manifest that this client accepts.
+async fn serve_other_variant(exchange: &Exchange<'_>, lifetime: Lifetime) -> Option<Reply> {
     let Exchange { site, path, .. } = *exchange;
     let values = exchange.request.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let accept = Vec::from_iter(values).join(",");
@@ -223,7 +222,7 @@ async fn serve_other_variant(exchange: &Exchange<'_>) -> Option<Reply> {
     paths.retain(|path| site.holds(path));
     for path in paths {
         let key = &site.key(&path).ok()?;
-        let reply = Box::pin(serve_tag(&Exchange { key, ..exchange.clone() }, ALWAYS_VALIDATE)).await;
+        let reply = Box::pin(serve_tag(&Exchange { key, ..exchange.clone() }, lifetime)).await;
         let media_type =
             reply.as_ref().ok().and_then(|it| it.headers().get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next());
         let is_accepted =
@@ -259,7 +258,12 @@ async fn resolve_tag(fetch: &Fetch<'_>, path: &str) -> Result<Fetched, UpdateErr
             format!("sha256:{}", hex::encode(Sha256::digest(manifest)))
         }
     };
-    head.pointer(&digest)
+    let mut pointer = head.pointer(&digest)?;
+    // A registry's redirect describes the tag, so it limits the lifetime.
+    if let Some(redirects) = head.response.extensions().get::<Redirects>() {
+        pointer.response.extensions_mut().insert(redirects.clone());
+    }
+    Ok(pointer)
 }
 
 /// Splits a key's path into repository, section and reference.

@@ -6,14 +6,16 @@
 //! | `simple/Some_Name/` | `some-name`, with a variant for JSON |
 //! | `files/some-name/HASH/FILE` | `some-name/HASH/FILE` |
 //! | `pypi/some-name/json`, `pypi/some-name/VERSION/json` | `some-name/@json`, `some-name/@json/VERSION` |
-//! | `packages/.../FILE`, as at the origin | that of the file which the project's index has at that path |
+//! | `packages/.../FILE`, as at the origin | that of the file which the origin has at that path; see `origin_paths` |
 //!
 //! `HASH` is the start of the file's SHA-256, so a file that a private index replaces gets a new key.
+
+mod origin_paths;
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use http::{Method, StatusCode, header};
+use http::{StatusCode, header};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 use url::Url;
@@ -26,14 +28,13 @@ use crate::{
     providers::{
         mirror::{
             accept,
-            document::{Editor, Stored},
+            document::Editor,
             escape::{EMPTY, from_url, to_url},
-            exchange::{ALWAYS_VALIDATE, Exchange, Reply},
+            exchange::{Exchange, Reply},
             fetch::{Fetch, Fetched, Index},
             html::{Tag, visit_tags},
             preset::{INDEX, Preset, file_name, is_name, segments},
             releases::pypi::{API, DISTRIBUTIONS, JSON, PROJECTS, fold},
-            resource::with_header,
             rewrite::{Parser, json},
             rules::Lifetime,
         },
@@ -115,10 +116,14 @@ impl Preset for Pypi {
             return fetch.document(&Index { url, other_url: None, variant: None, accept, parser, ..index }).await;
         }
         if file.is_empty() {
-            fetch.document(&index).await
-        } else {
-            fetch.artifact(&index, file).await?.ok_or(UpdateError::NotFound)
+            return fetch.document(&index).await;
         }
+        let at_tier =
+            |path: &str| index.url.join(&format!("../../{}", to_url(path))).map_err(|_| UpdateError::NotFound);
+        if let Some(path) = file.strip_prefix(origin_paths::POINTER) {
+            return Box::pin(origin_paths::ask_upstream(&fetch, &at_tier(path)?)).await;
+        }
+        fetch.artifact(&index, file, &at_tier(&format!("files/{project}/{file}"))?).await?.ok_or(UpdateError::NotFound)
     }
 
     async fn respond(&self, exchange: &Exchange<'_>) -> Reply {
@@ -126,7 +131,7 @@ impl Preset for Pypi {
         match exchange.path.split_once('/') {
             Some((_, rest)) if rest.starts_with(API) => return exchange.serve_document().await,
             Some((project, rest)) if rest.starts_with('@') => {
-                return Box::pin(serve_by_origin_path(exchange, project, &rest[1..])).await;
+                return Box::pin(origin_paths::serve(exchange, project, &rest[1..])).await;
             }
             Some((project, _)) => return exchange.serve_artifact(project, JSON).await,
             None => {}
@@ -140,27 +145,6 @@ impl Preset for Pypi {
         response.headers_mut().insert(header::LOCATION, location);
         Ok(response)
     }
-}
-
-/// Serves the file that the project's index has at `path`.
-async fn serve_by_origin_path(exchange: &Exchange<'_>, project: &str, path: &str) -> Reply {
-    let default = Some(exchange.site.key(project)?).filter(|key| exchange.cluster.is_held(key));
-    let index = default.unwrap_or(exchange.site.key(&with_header(project, &header::ACCEPT, JSON))?);
-    let end = format!("/{path}");
-    let is_it = |url: &str| {
-        Url::parse(url).is_ok_and(|url| from_url(&format!("_{}", url.path())).is_ok_and(|it| it.ends_with(&end)))
-    };
-    for lifetime in [Lifetime::Forever, ALWAYS_VALIDATE] {
-        let stored = exchange.route_stored(&index, lifetime, &Method::GET, &[]).await?.into_body();
-        let select = |name: &str, _: &str, url: &str| {
-            (file_name(name) == file_name(path) && is_it(url)).then(|| name.to_owned())
-        };
-        let found = async { Stored::open(stored).await?.find_map(select).await };
-        if let Some(name) = found.await.map_err(|error| exchange.failure(error))? {
-            return exchange.serve(&exchange.site.key(&format!("{project}/{name}"))?).await;
-        }
-    }
-    Err(exchange.not_found())
 }
 
 /// Returns the project of a distribution. Only the names of old source archives have hyphens before the version.

@@ -3,6 +3,8 @@
 mod error_pages;
 mod gated;
 mod generations;
+mod hangs;
+mod lifetimes;
 mod nodes;
 mod pointers;
 mod protocols;
@@ -10,4 +12,5 @@ mod quirks;
 mod rules;
 mod slow;
 mod steering;
+mod tiers;
 mod variants;

@@ -9,7 +9,7 @@ use datad_gossip::{
     Client,
     config::{NodeConfig, Profile},
     gateway::{Gateway, GatewayService},
-    provider::{Body, UpdateError, body},
+    provider::{Body, StalePolicy, UpdateError, body},
     providers::{
         FilesConfig, Transport,
         files::BlockConfig,
@@ -43,18 +43,23 @@ pub(super) struct Node {
 impl Nodes {
     /// `mirrors` is like `--mirror`, where `URL` stands for the origin. Absences expire at once, and files are split from 2 MiB on.
     pub(super) async fn start(count: usize, origin: &Router, mirrors: &str) -> Self {
+        Self::start_with(count, origin, mirrors, |_| {}).await
+    }
+
+    pub(super) async fn start_with(count: usize, origin: &Router, mirrors: &str, change: fn(&mut NodeConfig)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().to_owned();
         let mirrors = mirrors.replace("URL", "http://origin.test");
         let transport = Arc::new(Direct(origin.clone()));
         let world = Arc::new(Paused { began: Instant::now(), began_ms: Machine::default().unix_ms() });
-        let config = NodeConfig {
+        let mut config = NodeConfig {
             profile: Profile::local(),
             not_found_ttl: Duration::from_millis(1),
             disk_high: 1.0,
             disk_low: 0.999,
             ..NodeConfig::default()
         };
+        change(&mut config);
         let cluster = testing::Cluster::with_config(count, config, move |number, node| {
             let mirrors =
                 mirrors.split(',').map(|mirror| open(mirror, &root.join(number.to_string()), transport.clone()));
@@ -63,6 +68,11 @@ impl Nodes {
         let cluster = cluster.await.unwrap();
         let node = |client: Client| Node { gateway: Gateway::builder(client.clone()).build().into_service(), client };
         Self { nodes: cluster.clients().into_iter().map(node).collect(), _cluster: cluster, _folder: folder }
+    }
+
+    /// Returns the first node as the origin of a lower tier.
+    pub(super) fn router(&self) -> Router {
+        Router::new().fallback_service(self.nodes[0].gateway.clone())
     }
 
     /// Waits until the nodes have finished their updates, and know of each other's.
@@ -86,6 +96,7 @@ fn open(mirror: &str, folder: &std::path::Path, transport: Arc<Direct>) -> Mirro
             "max-age" => config.rules.push(CacheRule::expiring("*", Some(time()))),
             "min-age" => config.min_age = time(),
             "fallback" => config.fallback = IndexFallback::Held,
+            "stale" => config.stale = StalePolicy::Refuse,
             _ => panic!("unknown setting {setting}"),
         }
     }

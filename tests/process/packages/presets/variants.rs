@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::nodes::Nodes;
 use crate::packages::{
@@ -23,7 +24,7 @@ async fn known_names_are_answered_while_the_origin_hangs() {
         for (path, status) in [("/npm/absent", 404), ("/npm/a", 200)] {
             let answer = request(&cluster.nodes[0], "GET", path, headers).await;
             assert!(
-                answer.status == status && (delay == 0 || answer.header("cache-status").ends_with("timeout")),
+                answer.status == status && (delay == 0 || answer.header("cache-status").ends_with("unavailable")),
                 "{answer:?}"
             );
         }
@@ -65,7 +66,7 @@ async fn a_slow_index_is_updated_after_its_client_has_left() {
     cluster.until_stored().await;
     origin.publish("a", "2.0.0", "code");
     origin.state().delay = Duration::from_secs(5);
-    request(node, "GET", "/npm/a", RELOAD).await;
+    assert!(timeout(Duration::from_secs(1), request(node, "GET", "/npm/a", RELOAD)).await.is_err());
     eventually("the new version is listed", || async { get(node, "/npm/a").await.text().contains("2.0.0") }).await;
     assert_eq!(origin.take_log(), ["GET /a 200"; 2]);
 }
