@@ -20,6 +20,7 @@ from .workflow import RECIPES
 PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "short": (situations.short, "seven clients: cold, warm, and in a brief outage after a restart"),
     "workflows": (situations.workflows, "all clients, also after changes at the origin, while it is slow, and in long outages"),
+    "tiers": (partial(situations.workflows, has_lower_tier=True), "the same through a lower tier"),
     "cold-single": (partial(speed.cold_files, nodes=1), "600 cold files for 50 clients, on a single node"),
     "cold": (speed.cold_files, "the same on a cluster"),
     "absent": (speed.absent_names, "300 names that do not exist"),

@@ -81,6 +81,8 @@ class Node:
 
 
 class Cluster:
+    """With an `upstream`, this is a lower tier. It has a cluster key of its own, and accepts the same token."""
+
     def __init__(
         self,
         lab: Lab,
@@ -88,27 +90,32 @@ class Cluster:
         size: int | None = None,
         disk_bytes: int | None = None,
         program: Path | None = None,
+        upstream: "Cluster | None" = None,
     ) -> None:
         self.lab = lab
+        name = "lower" if upstream else "node"
         program = program or lab.options.program
         ports = [lab.port() for _ in range(size or lab.options.nodes)]
-        flags = [f"--config={REPOSITORY}/ops/config.toml", *self._secure(program), *self._sources(origins)]
+        flags = [f"--config={REPOSITORY}/ops/config.toml", *self._secure(program, name)]
+        flags += upstream._as_origin(origins) if upstream else self._sources(origins)
         flags += [f"--seed=127.0.0.1:{port}" for port in ports if len(ports) > 1]
         flags += [f"--cache-size={disk_bytes}"] if disk_bytes else []
         self.flags = flags
         self.token = (lab.folder / "ci.token").read_text().strip()
-        self.nodes = [Node(lab, program, lab.folder / f"node-{n}", port, flags) for n, port in enumerate(ports, 1)]
+        self.nodes = [Node(lab, program, lab.folder / f"{name}-{n}", port, flags) for n, port in enumerate(ports, 1)]
         for node in self.nodes:
             node.start()
         self.until_converged()
 
-    def _secure(self, program: Path) -> list[str]:
+    def _secure(self, program: Path, name: str) -> list[str]:
         lab, folder = self.lab, self.lab.folder
-        lab.run([program, "keygen", "--out", "cluster.key"])
-        (folder / "rules").write_text("ci read *\n")
-        (folder / "tokens").touch(0o600)
-        (folder / "tokens").write_text(lab.run([program, "token", "ci", "--out", "ci.token"]))
-        files = {"cluster-key-file": folder / "cluster.key", "rules": folder / "rules", "tokens": folder / "tokens"}
+        key = folder / f"{name}.key"
+        lab.run([program, "keygen", "--out", key])
+        if not (folder / "tokens").exists():
+            (folder / "rules").write_text("ci read *\n")
+            (folder / "tokens").touch(0o600)
+            (folder / "tokens").write_text(lab.run([program, "token", "ci", "--out", "ci.token"]))
+        files = {"cluster-key-file": key, "rules": folder / "rules", "tokens": folder / "tokens"}
         files |= {"http-tls-cert": lab.certificate, "http-tls-key": lab.key, "origin-ca": lab.ca}
         return ["--auth=tokens", *(f"--{flag}={path}" for flag, path in files.items())]
 
@@ -121,6 +128,20 @@ class Cluster:
             f"--git={url}/{{key}}.git" if kind == "git" else f"--mirror={name}:{kind}={url}"
             for name, kind, url in sources
         ]
+
+    def _as_origin(self, origins: Sequence[Origin]) -> list[str]:
+        """Returns the flags of docs/tiers.md for a tier below this cluster."""
+        first = self.nodes[0]
+        credentials = self.lab.folder / "upstream-credentials"
+        credentials.touch(0o600)
+        credentials.write_text(f"{first.address} bearer: {self.token}\n")
+        urls = ",".join(f"https://{node.address}" for node in self.nodes)
+        flags = [f"--origin-credentials={credentials}", f"--upstream-urls={urls}"]
+        for origin in origins:
+            url = self.site(origin, first).url
+            mirror = f"--mirror={origin.name}:{origin.kind}={url}{origin.directives}"
+            flags.append(f"--git={url}/{{key}}" if origin.kind == "git" else mirror)
+        return flags
 
     def until_converged(self) -> None:
         if len(self.nodes) == 1:

@@ -26,14 +26,31 @@ CORES = len(os.sched_getaffinity(0))
 
 
 class Trial:
-    def __init__(self, lab: Lab, report: Report, names: Iterable[str]) -> None:
+    def __init__(self, lab: Lab, report: Report, names: Iterable[str], *, has_lower_tier: bool = False) -> None:
         self.report = report
         self.workflows = side_by_side(lambda name: Workflow(lab, name), lab.options.workflows or names, CORES)
         self.origins = [origin for workflow in self.workflows for origin in workflow.origins]
         self.cluster = Cluster(lab, self.origins, size=3)
+        self.lower = Cluster(lab, self.origins, size=2, upstream=self.cluster) if has_lower_tier else None
+        # The tier that clients use.
+        self.front = self.lower or self.cluster
         self.direct: dict[Workflow, Outcome] = {}
-        # Each situation enters the cluster at another node.
-        self.entries = (node for node in itertools.cycle(self.cluster.nodes) if node.process.poll() is None)
+        # Each situation enters it at another node.
+        self.entries = (node for node in itertools.cycle(self.front.nodes) if node.process.poll() is None)
+
+    def label(self, situation: str) -> str:
+        return f"{situation}, lower tier" if self.lower else situation
+
+    def until_converged(self) -> None:
+        self.cluster.until_converged()
+        if self.lower:
+            self.lower.until_converged()
+
+    def empty_lower_tier(self) -> None:
+        """Makes the lower tier depend on what its upstream holds."""
+        for workflow in self.workflows:
+            self.front.nodes[0].ask("forget", pattern_of(workflow))
+        self.front.until_converged()
 
     def change_origins(self, version: str | None) -> None:
         """Publishes a version, or removes the package, and records what clients then get directly."""
@@ -62,8 +79,7 @@ class Trial:
             if version and workflow.recipe.kind in KINDS_WITH_FALLBACK:
                 workflow.change_origin(f"publish {version}")
             with self.report.row(workflow.name, "refreshed"):
-                pattern = "team/demo" if workflow.recipe.kind == "git" else f"{workflow.name}/*"
-                self.cluster.nodes[0].ask("update", pattern, "--wait")
+                self.front.nodes[0].ask("update", pattern_of(workflow), "--wait")
 
         side_by_side(refresh, self.workflows, CORES)
 
@@ -73,7 +89,7 @@ class Trial:
             with self.report.row(workflow.name, "direct") as row:
                 row.seconds, row.traffic = outcome.seconds, outcome.traffic
         self.compare("cold")
-        self.cluster.until_converged()
+        self.until_converged()
         self.compare("warm", is_held=True)
 
     def compare(self, situation: str, *, is_held: bool = False, is_outage: bool = False, probes: int = 0) -> None:
@@ -81,8 +97,8 @@ class Trial:
 
         def check(workflow: Workflow) -> None:
             client = workflow.recipe.outage_client if is_outage else None
-            direct, found = self.direct[workflow], workflow.install(lambda at: self.cluster.site(at, node), client)
-            with self.report.row(workflow.name, situation) as row:
+            direct, found = self.direct[workflow], workflow.install(lambda at: self.front.site(at, node), client)
+            with self.report.row(workflow.name, self.label(situation)) as row:
                 row.seconds, row.speed, row.traffic = found.seconds, direct.seconds / found.seconds, found.traffic
                 check_answer(found, direct)
                 if not is_outage:
@@ -95,18 +111,20 @@ class Trial:
         # In an outage, clients spend more of their time waiting.
         side_by_side(check, self.workflows, CORES * (3 if is_outage else 1))
 
-    def compare_slow(self, version: str) -> None:
-        """Installs from slow origins. The cluster has read their indexes with `version`, but holds only its predecessor."""
+    def compare_slow(self, version: str, *, is_known: bool) -> None:
+        """Installs `version` from slow origins. The cluster holds only its predecessor, and with `is_known` has read the new indexes."""
         self.change_origins(version)
-        self.refresh_indexes()
+        if is_known:
+            self.refresh_indexes()
         with outlasting_ttls():
-            self.cluster.until_converged()
+            self.until_converged()
         node = next(self.entries)
+        situation = f"slow by {SLOW_SECONDS} s" if is_known else f"published, slow by {SLOW_SECONDS} s"
 
         def check(workflow: Workflow) -> None:
             direct = self.direct[workflow]
-            found = workflow.install(lambda at: self.cluster.site(at, node))
-            with self.report.row(workflow.name, f"slow by {SLOW_SECONDS} s") as row:
+            found = workflow.install(lambda at: self.front.site(at, node))
+            with self.report.row(workflow.name, self.label(situation)) as row:
                 row.seconds = found.seconds
                 row.traffic = found.traffic
                 check_answer(found, direct)
@@ -122,12 +140,18 @@ class Trial:
             yield
 
     def restart_without_one_node(self) -> None:
+        """Also restarts the lower tier, whose first upstream node is the lost one."""
         lost, *others = self.cluster.nodes
+        others += self.lower.nodes if self.lower else []
         lost.crash()
         side_by_side(lambda node: node.stop(), others)
         for node in others:
             node.start()
         eventually("the restarted nodes are ready", lambda: all(node.is_ready() for node in others))
+
+
+def pattern_of(workflow: Workflow) -> str:
+    return "team/demo" if workflow.recipe.kind == "git" else f"{workflow.name}/*"
 
 
 def check_answer(found: Outcome, direct: Outcome) -> None:
@@ -162,23 +186,24 @@ def short(lab: Lab, report: Report) -> None:
         trial.compare("brief 503, restarted", is_outage=True)
 
 
-def workflows(lab: Lab, report: Report) -> None:
-    trial = Trial(lab, report, RECIPES)
+def workflows(lab: Lab, report: Report, *, has_lower_tier: bool = False) -> None:
+    trial = Trial(lab, report, RECIPES, has_lower_tier=has_lower_tier)
     trial.begin()
     with outlasting_ttls():
         trial.change_origins("1.1.0")
     trial.compare("published")
-    trial.compare_slow("1.2.0")
-    trial.cluster.until_converged()
+    trial.compare_slow("1.2.0", is_known=True)
+    trial.compare_slow("1.3.0", is_known=False)
+    trial.until_converged()
     for kind in get_args(Outage):
         with trial.outage(kind):
             time.sleep(LONGEST_TTL_SECONDS)
             trial.compare(kind, is_outage=True)
     # The last rate limit ends.
     time.sleep(LONGEST_TTL_SECONDS)
-    trial.refresh_indexes("1.3.0")
+    trial.refresh_indexes("1.4.0")
     with outlasting_ttls():
-        trial.cluster.until_converged()
+        trial.until_converged()
     # A restart also resets what the nodes have learned about the outage.
     for kind in get_args(Outage):
         with trial.outage(kind):
@@ -188,7 +213,10 @@ def workflows(lab: Lab, report: Report) -> None:
         trial.cluster.nodes[0].start()
         trial.change_origins(None)
     trial.compare("removed", probes=OTHER_NAMES_MAX)
-    trial.cluster.until_converged()
+    if has_lower_tier:
+        trial.empty_lower_tier()
+        trial.compare("removed, emptied", probes=OTHER_NAMES_MAX)
+    trial.until_converged()
     with trial.outage("503"):
         trial.restart_without_one_node()
         trial.compare("removed, 503", is_outage=True)

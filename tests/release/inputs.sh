@@ -1,11 +1,11 @@
 # What the result of each part of tests/long depends on. A file counts unless it is known that the part does not read it.
 
 # These run no test of the workspace, so the correction of one does not repeat them.
-without_rust_tests=(program ecosystems rolling gateway artifacts kubernetes pods soak workflows field advisories builds platforms semver
+without_rust_tests=(program ecosystems rolling gateway artifacts kubernetes pods soak workflows tiers field advisories builds platforms semver
   installs bugs histories scenarios)
-with_field_test=(upgrade old-upgrades pods soak workflows field)
+with_field_test=(upgrade old-upgrades pods soak workflows tiers field)
 # These run only the shipped program.
-without_simulator=(program ecosystems rolling gateway artifacts kubernetes soak workflows field advisories)
+without_simulator=(program ecosystems rolling gateway artifacts kubernetes soak workflows tiers field advisories)
 without_ops=(program ecosystems gateway advisories builds bare-simulator platforms semver installs bugs histories scenarios seeds)
 
 is_among() { [[ " ${*:2} " == *" $1 "* ]]; } # is_among PART PART...
@@ -21,7 +21,7 @@ list_unread() { # list_unread PART
   ! is_among "$1" "${without_rust_tests[@]}" || echo .config tests/{cli,cluster,embed,process}/'*.rs'
   ! is_among "$1" "${without_simulator[@]}" || echo sim/{bugs,examples,regressions,scenarios,src,tests}
   ! is_among "$1" "${without_ops[@]}" || echo ops
-  ! is_among "$1" pods soak workflows field || echo ops/{package,release}
+  ! is_among "$1" pods soak workflows tiers field || echo ops/{package,release}
   is_among "$1" artifacts kubernetes || echo ops/chart tests/release/containers.sh
   # Each of these is the script of one part.
   for script in artifacts ecosystems kubernetes platforms rolling; do
