@@ -107,7 +107,7 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (32, "hot keys: a popular key gets extra replicas, up to the limit"),
     (33, "failure detection: a crash is noticed soon, and no healthy member is declared dead"),
     (34, "refreshes: keys are refreshed, and deleted ones are dropped, on their configured schedule"),
-    (35, "freshness: a response is within its maximum age, or is marked as stale after a failed validation"),
+    (35, "freshness: a response is within its maximum age, or is marked as stale after a failure of the origin"),
     (36, "sick nodes: a cold key is served while one of its first three nodes can fetch and store it"),
     (37, "zones: the replicas of a key are in distinct zones, as far as those have space"),
     (38, "readiness: a node first gets the pins of reachable members, and then stays ready"),

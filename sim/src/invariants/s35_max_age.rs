@@ -19,13 +19,17 @@ pub fn check(name: &str, key: &Key, max_age: Duration, required: usize, got: usi
     Err(Violation::safety(35, detail))
 }
 
-/// Checks a response that is marked as stale for `reason`, after this number of validations have `failed`.
+/// Checks a response that is marked as stale for `reason`. An upstream that answers within 20 s causes none, unless requests have `failed`
+/// before, or a rate limit holds the check back. For a program's own provider, that time is the validation timeout.
 ///
 /// # Errors
-/// The mark blames the upstream, which has never failed a validation.
+/// The mark blames an upstream that has answered every request in time.
 pub fn check_stale(name: &str, key: &Key, reason: &str, failed: usize) -> Result<(), Violation> {
     if failed > 0 || ["unchecked", "rate-limited"].contains(&reason) {
         return Ok(());
     }
-    Err(Violation::safety(35, format!("{name} marks {key} as stale ({reason}), but no validation has failed")))
+    Err(Violation::safety(
+        35,
+        format!("{name} marks {key} as stale ({reason}), but the upstream has always answered in time"),
+    ))
 }

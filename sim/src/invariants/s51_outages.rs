@@ -1,4 +1,4 @@
-//! 51: an install that has worked still works in an outage. A working origin gives its newest, and a slow one causes no fallback.
+//! 51: an install that has worked still works in an outage. A working origin gives its newest, even if it is slow.
 
 use crate::model::Violation;
 
@@ -9,12 +9,9 @@ pub(crate) fn check(package: &str, least: u32, installed: &Result<u32, String>) 
     })
 }
 
-/// `found` has the version that a client was led to, and the newest that the cluster knew.
-pub(crate) fn check_slow(package: &str, found: &Result<(u32, u32), String>) -> Result<(), Violation> {
-    Violation::unless(found.as_ref().is_ok_and(|(chosen, known)| chosen >= known), 51, || match found {
-        Ok((chosen, known)) => {
-            format!("the origin is only slow, but {package} fell back from version {known} to {chosen}")
-        }
-        Err(error) => format!("the origin is only slow, but {package} failed: {error}"),
+/// `chosen` is the version that a client was led to.
+pub(crate) fn check_slow(package: &str, newest: u32, chosen: &Result<u32, String>) -> Result<(), Violation> {
+    Violation::unless(*chosen == Ok(newest), 51, || {
+        format!("the origin is only slow, but {package} resolved to {chosen:?} instead of version {newest}")
     })
 }

@@ -5,6 +5,7 @@
 //! the data itself.
 
 mod first_seen;
+mod origin_requests;
 pub mod probes;
 mod removal;
 mod truth;
@@ -25,6 +26,7 @@ use datad_gossip::{
 
 use self::{
     first_seen::FirstSeen,
+    origin_requests::OriginRequests,
     probes::Probes,
     wait::{Busy, Wait},
 };
@@ -120,8 +122,7 @@ pub struct Truth {
     pub evicting: BTreeSet<usize>,
     /// The times of recent requests to update a key: each asks the upstream, whatever failed before.
     updates: BTreeMap<Key, VecDeque<Duration>>,
-    /// Validations that have failed, timed out, were cancelled, or are still running.
-    pub(crate) failed_validations: usize,
+    origin_requests: OriginRequests,
     /// When each key or pattern was last pinned.
     pub(crate) pins_sent: BTreeMap<Key, Duration>,
     /// The keys on the disks.
@@ -245,7 +246,7 @@ impl Oracle {
             crowded: BTreeSet::new(),
             evicting: BTreeSet::new(),
             updates: BTreeMap::new(),
-            failed_validations: 0,
+            origin_requests: OriginRequests::default(),
             pins_sent: BTreeMap::new(),
             held: BTreeSet::new(),
             ever: BTreeSet::new(),

@@ -21,6 +21,12 @@ const BATCH_AGE_MAX: Duration = Duration::from_secs(7);
 const IN_USE: Duration = Duration::from_secs(2);
 
 impl Truth {
+    /// Counts the requests to the upstream that explain a response which is stale for `reason`.
+    pub(crate) fn causes_of_staleness(&self, reason: &str) -> usize {
+        let absences = if reason == "deleted" { self.origin_requests.absences } else { 0 };
+        self.origin_requests.failures(self.clock.now()) + absences
+    }
+
     /// How long there have been no faults, and no forget of `key`: whoever fetches it after one may hold it before the
     /// others know that.
     #[must_use]

@@ -11,6 +11,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
+    config::NodeConfig,
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Capacity, DataVersion, EarlyListing, Freshness, Lane, Miss, PendingResponse, Provider,
@@ -31,6 +32,10 @@ use crate::{
 
 /// The time after a failed fetch in which a node has to keep the last copies of that origin.
 const OUTAGE_KNOWN: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(60);
+/// The manual's rule for a silent origin.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// A node starts its clock just before it calls its provider.
+const TIMER_SLACK: Duration = Duration::from_millis(10);
 
 impl Oracle {
     /// A provider that passes everything on to `inner`, observed by this oracle. `trap` is that of the machine.
@@ -60,6 +65,34 @@ struct Watched {
     scoped_key: Mutex<Option<Key>>,
 }
 
+/// A request to the upstream. It ends when this is dropped.
+struct RunningRequest<'a> {
+    oracle: &'a Oracle,
+    number: u64,
+    is_error: bool,
+}
+
+impl<'a> RunningRequest<'a> {
+    /// With `awaits_origin`, only an explicit validation timeout ends a wait before the origin has failed.
+    fn begin(oracle: &'a Oracle, awaits_origin: bool) -> Self {
+        let mut truth = oracle.truth();
+        let config = &truth.config;
+        let is_explicit = config.validation_timeout != NodeConfig::default().validation_timeout;
+        let timeout = config.validation_timeout.min(config.request_patience / 3);
+        let allowed = if awaits_origin && !is_explicit { SILENCE_MAX } else { timeout };
+        let deadline = truth.clock.now() + allowed.saturating_sub(TIMER_SLACK);
+        Self { oracle, number: truth.origin_requests.begin(deadline), is_error: false }
+    }
+}
+
+impl Drop for RunningRequest<'_> {
+    fn drop(&mut self) {
+        let mut truth = self.oracle.truth();
+        let now = truth.clock.now();
+        truth.origin_requests.end(self.number, now, self.is_error);
+    }
+}
+
 impl Watched {
     fn outages(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
         self.outages.lock().expect("nothing panics while it holds this lock")
@@ -81,20 +114,22 @@ impl Watched {
         self.inner_scoped(&key.expect("the node has called `scoped`"))
     }
 
-    async fn validated(
+    /// Runs a request to the upstream about `key`, and notes whether it is a reason for stale responses.
+    async fn timed<T>(
         &self,
-        validate: impl Future<Output = Result<Validation, UpdateError>>,
-    ) -> Result<Validation, UpdateError> {
-        // It counts as failed until it succeeds in time. A late one continues after its requests have timed out.
-        let began = tokio::time::Instant::now();
-        self.oracle.truth().failed_validations += 1;
+        key: &Key,
+        request: impl Future<Output = Result<T, UpdateError>>,
+    ) -> Result<T, UpdateError> {
+        let awaits_origin = self.awaits_checks(key) || self.inner.scoped(key).is_some();
+        let mut running = RunningRequest::begin(&self.oracle, awaits_origin);
         self.reach_origin()?;
-        let validation = validate.await?;
-        let mut truth = self.oracle.truth();
-        if began.elapsed() < truth.config.validation_timeout.min(truth.config.request_patience / 3) {
-            truth.failed_validations -= 1;
+        let result = request.await;
+        match &result {
+            Ok(_) => {}
+            Err(UpdateError::NotFound) => self.oracle.truth().origin_requests.absences += 1,
+            Err(_) => running.is_error = true,
         }
-        Ok(validation)
+        result
     }
 
     /// Runs a scoped update. It may overlap with other updates of the key, so the limits of those do not apply.
@@ -117,6 +152,7 @@ impl Watched {
     fn reach_origin(&self) -> Result<(), UpdateError> {
         self.outages().clear();
         if self.oracle.truth().without_origin.contains(&self.machine) {
+            self.oracle.truth().origin_requests.note_failure();
             return Err(UpdateError::Unavailable("no route to the origin".into()));
         }
         Ok(())
@@ -157,7 +193,10 @@ impl Provider for Watched {
         let mut guard = self.oracle.begin(self.machine, key, self.parent_of(key).as_ref(), &context);
         #[cfg(feature = "sources")]
         let blocks = blocks_of(&*self.inner, key).await;
-        let outcome = self.inner.update(key, context).await;
+        let update = self.inner.update(key, context);
+        // Only a mirror's fetches feed the circuit breaker.
+        let outcome =
+            if is_fetch && self.mount_of(key).is_some() { self.timed(key, update).await } else { update.await };
         self.oracle.ended(&mut guard, reason, &outcome);
         #[cfg(feature = "sources")]
         if is_fetch && outcome.is_ok() && blocks != blocks_of(&*self.inner, key).await {
@@ -231,8 +270,7 @@ impl Provider for Watched {
     }
 
     async fn is_at_origin(&self, key: &Key) -> Result<Option<bool>, UpdateError> {
-        self.reach_origin()?;
-        let said = self.inner.is_at_origin(key).await;
+        let said = self.timed(key, self.inner.is_at_origin(key)).await;
         if matches!(said, Ok(Some(true))) {
             self.oracle.vouched(self.machine, key);
         }
@@ -252,7 +290,7 @@ impl Provider for Watched {
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
-        self.validated(self.inner.validate(key)).await
+        self.timed(key, self.inner.validate(key)).await
     }
 
     fn request_plan(&self, uri: &http::Uri) -> Result<RequestPlan<'_>, KeyError> {
@@ -350,7 +388,7 @@ impl Scoped for Watched {
     }
 
     async fn validate_scope(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
-        self.validated(self.inner_scoped(key).validate_scope(key, scope)).await
+        self.timed(key, self.inner_scoped(key).validate_scope(key, scope)).await
     }
 
     async fn update_scope(

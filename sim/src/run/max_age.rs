@@ -60,7 +60,7 @@ pub(super) fn judge(cluster: &Cluster, asked: &Asked, got: usize, has_wrong_cloc
     let mut truth = cluster.oracle.truth();
     if let Some(reason) = asked.received.validation.get().filter(|mark| *mark != "fresh") {
         truth.probes.hit("served stale");
-        return s35_max_age::check_stale(name, &asked.key, reason, truth.failed_validations);
+        return s35_max_age::check_stale(name, &asked.key, reason, truth.causes_of_staleness(reason));
     }
     // The age of a copy that was never validated comes from the wall clock of its fetch.
     if has_wrong_clocks && !max_age.is_zero() {

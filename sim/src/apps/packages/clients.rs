@@ -27,14 +27,6 @@ impl Package {
         Ok(self.choose(&self.index(client, env).await?).expect("an index names a version"))
     }
 
-    /// Returns the version that a client is led to, and the newest that the cluster knows. The tag of an image has been seen at `tagged`.
-    pub(super) async fn chosen_and_known(self, client: &Client, env: &Env, tagged: u32) -> Result<(u32, u32), String> {
-        let index = self.index(client, env).await?;
-        let (chosen, _) = self.choose(&index).expect("an index names a version");
-        let known = index["versions"].as_object().map_or(tagged, |versions| versions.len() as u32 - 1);
-        Ok((chosen, known))
-    }
-
     async fn index(self, client: &Client, env: &Env) -> Result<Value, String> {
         let (path, accept) = match self {
             Self::Npm(name) if env.chance(0.5) => (format!("/npm/{name}"), "application/vnd.npm.install-v1+json"),

@@ -97,9 +97,13 @@ fn set_health(env: &Env, health: Health) {
     });
 }
 
+fn add_version(env: &Env, package: Package) {
+    env.record(|origin: &mut Origin| *origin.published.entry(package.name().to_owned()).or_default() += 1);
+}
+
 /// Publishes a version, and refreshes the index without a download.
 async fn publish(client: &Client, env: &Env, package: Package) {
-    env.record(|origin: &mut Origin| *origin.published.entry(package.name().to_owned()).or_default() += 1);
+    add_version(env, package);
     sleep(MAX_AGE).await;
     env.event(format_args!("resolves {package:?}: {:?}", package.resolve(client, env).await));
 }
@@ -128,15 +132,18 @@ async fn use_packages(client: &Client, env: &Env, is_judged: bool) {
     }
 }
 
-/// Resolves all packages at a slow origin, while the cluster knows a version that it does not hold.
+/// Resolves all packages at a slow origin. The cluster knows a version that it does not hold, and the origin may have a newer one.
 async fn check_slow_origin(client: &Client, env: &Env) {
     join_all(PACKAGES.map(|package| publish(client, env, package))).await;
+    for package in PACKAGES.into_iter().filter(|_| env.chance(0.5)) {
+        add_version(env, package);
+    }
     sleep(SPREADING).await;
     let delay = Duration::from_secs(env.random(4..19));
     set_health(env, Health::Slow(delay));
     let resolve = async |package: Package| {
-        let found = package.chosen_and_known(client, env, Origin::of(env).newest(package.name())).await;
-        env.judge(s51_outages::check_slow(package.name(), &found));
+        let chosen = package.resolve(client, env).await.map(|(version, _)| version);
+        env.judge(s51_outages::check_slow(package.name(), Origin::of(env).newest(package.name()), &chosen));
     };
     join_all(PACKAGES.map(resolve)).await;
     set_health(env, Health::Works);
