@@ -23,11 +23,13 @@ pub struct Attempt {
     pub(crate) kind: FailureKind,
     /// The type of the actor that was called, if the key is that of one.
     pub(crate) actor: Option<&'static str>,
+    /// Whether the call is known to have had no effect, in this attempt and all others.
+    pub(crate) is_without_effect: bool,
 }
 
 impl Attempt {
     pub(crate) fn new(node: NodeName, error: AttemptError) -> Self {
-        Self { node, error, kind: FailureKind::Other, actor: None }
+        Self { node, error, kind: FailureKind::Other, actor: None, is_without_effect: false }
     }
 }
 

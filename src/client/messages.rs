@@ -23,6 +23,10 @@ const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// The concurrency of [`Client::map`].
 const MAP_CONCURRENCY: usize = 32;
 
+/// Ends the text of an error whose variant alone would say that the call has not run. Those variants have no private field for that.
+/// An application's text that ends like this can only cause doubt.
+const MAY_HAVE_RUN: &str = "; the call may have run all the same";
+
 /// Why a message has no reply.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -63,6 +67,39 @@ pub enum MessageError {
     /// gets the call, unless its node has release 0.5.0 or earlier.
     #[error("deadlock: these calls form a cycle: {0}")]
     Cycle(String),
+}
+
+impl MessageError {
+    /// Returns whether the actor may have got the request of a failed [`ask`](crate::KeyActorHandle::ask), or may still get it. If
+    /// not, it is safe to send the request again. The answer covers all attempts of the call, and is `true` when in doubt.
+    ///
+    /// For a [repeatable](Message::REPEATABLE) message to a provider's key, it covers only the last attempt.
+    #[must_use]
+    pub fn may_have_run(&self) -> bool {
+        match self {
+            Self::NotSent(text) | Self::Cycle(text) | Self::Unknown { known: text, .. } => text.ends_with(MAY_HAVE_RUN),
+            Self::Route(RouteError::Failed { attempts, .. }) => {
+                !attempts.iter().any(|attempt| attempt.is_without_effect)
+            }
+            Self::Route(_) | Self::Handler { .. } | Self::Reply { .. } => true,
+        }
+    }
+
+    /// Records what the caller knows about all attempts, for [`MessageError::may_have_run`].
+    pub(crate) fn with_outcome(mut self, may_have_run: bool) -> Self {
+        match &mut self {
+            Self::NotSent(text) | Self::Cycle(text) | Self::Unknown { known: text, .. } if may_have_run => {
+                text.push_str(MAY_HAVE_RUN);
+            }
+            Self::Route(RouteError::Failed { attempts, .. }) => {
+                for attempt in attempts {
+                    attempt.is_without_effect = !may_have_run;
+                }
+            }
+            _ => {}
+        }
+        self
+    }
 }
 
 /// One node's reply to a message.
@@ -266,4 +303,25 @@ async fn read<R: Send + 'static>(
 async fn only<R>(node: NodeName, mut replies: BoxStream<'static, Result<R, MessageError>>) -> Result<R, MessageError> {
     let missing = || MessageError::Reply { node, reason: "it is empty".to_owned() };
     replies.next().await.unwrap_or_else(|| Err(missing()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_its_variant_and_denies_a_run_only_if_that_is_known() {
+        let node = NodeName::new("a").unwrap();
+        let failed = alone(&Key::new("key").unwrap(), &node, AttemptError::Timeout);
+        assert!(failed.may_have_run());
+        let unknown = MessageError::Unknown { node: node.clone(), message: String::new(), known: String::new() };
+        for error in [failed, unknown, MessageError::NotSent(String::new()), MessageError::Cycle(String::new())] {
+            for may_have_run in [false, true] {
+                let marked = error.clone().with_outcome(may_have_run);
+                assert_eq!(marked.may_have_run(), may_have_run, "{marked}");
+                assert_eq!(std::mem::discriminant(&marked), std::mem::discriminant(&error));
+            }
+        }
+        assert!(MessageError::Handler { node, reason: String::new() }.with_outcome(false).may_have_run());
+    }
 }

@@ -191,6 +191,7 @@ async fn an_actor_that_fails_says_so_once_and_is_there_again() {
     assert_eq!(actor.ask(Wish::Count).await.unwrap().0, 1);
     let failed = actor.ask(Wish::Fail).await.unwrap_err();
     assert!(matches!(&failed, MessageError::Handler { reason, .. } if reason.contains("as it was told")), "{failed}");
+    assert!(failed.may_have_run());
     assert_eq!(actor.ask(Wish::Count).await.unwrap().0, 1);
 }
 
@@ -199,6 +200,7 @@ async fn nodes_without_the_actor_say_so() {
     let cluster = Cluster::start(1).await;
     let error = cluster.client("n1").actor::<Counter>(&key("one")).ask(Wish::Count).await.unwrap_err();
     assert!(matches!(&error, MessageError::Unknown { message, .. } if message == "/counter/1"), "{error}");
+    assert!(!error.may_have_run());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

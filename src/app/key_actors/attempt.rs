@@ -37,6 +37,12 @@ pub(crate) struct Unanswered {
     pub(crate) may_have_acted: bool,
 }
 
+impl Unanswered {
+    pub(super) fn into_error(self) -> MessageError {
+        self.error.with_outcome(self.may_have_acted)
+    }
+}
+
 /// The host's outcome or error, or why it has sent none.
 pub(super) type Sent = Result<Result<Outcome, Unanswered>, Undelivered>;
 

@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 
 use super::{
     actor::KeyActor,
+    attempt::Unanswered,
     payload::Payload,
     protocol::Protocol,
     route::{ReplyKind, Route},
@@ -39,6 +40,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
     ///
     /// # Errors
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
+    /// [`MessageError::may_have_run`] says whether it is safe to send the request again.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
         let route = Route {
             protocol: Protocol::of::<A>(),
@@ -47,7 +49,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
             idempotency_key: None,
             classify: |_| ReplyKind::Final,
         };
-        route.ask(Payload::new(request)).await.map(Payload::downcast).map_err(|unanswered| unanswered.error)
+        route.ask(Payload::new(request)).await.map(Payload::downcast).map_err(Unanswered::into_error)
     }
 
     /// Returns the actor's key.
