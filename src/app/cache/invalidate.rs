@@ -119,8 +119,7 @@ impl Local {
 
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
-        let keeps_promises = standing.promises.keys().all(|peer| group.participants.contains(peer));
-        let mut counts = call.group == group.digest && keeps_promises;
+        let mut counts = call.group == group.digest && standing.keeps_promises(&group);
         let mut ids = call.more;
         ids.push(call.id);
         match call.round {

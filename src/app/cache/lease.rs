@@ -1,12 +1,7 @@
-//! Keeps a node from serving values whose invalidation it may have missed.
+//! Keeps a node from serving values whose invalidation it may have missed. [`Standing`] decides; this file publishes the lease, and
+//! makes the calls that earn it.
 //!
-//! An invalidation skips members that are considered dead. So a node holds back its values when a member appears, and
-//! after a pause of its own process, until it has [compared numbers](crate::core::services::Coherence) with the others,
-//! and has dropped the keys that it has missed.
 //! A hit checks the view and the clock itself, because it may run before any background task has noticed either.
-//!
-//! With etcd, a node whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
-//! confirm its group. Each confirmation is a promise to count no invalidation without it for a short time.
 
 use std::{
     sync::{Arc, MutexGuard},
@@ -18,20 +13,17 @@ use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::{
-    local::{Lease, Local, Standing},
+    local::{Lease, Local},
     messages::{Compare, Missed},
 };
 use crate::{
     app::services::Retry,
-    core::{
-        membership::MemberState,
-        services::{Group, Invalidated, Participant, Replay},
-    },
+    core::services::{Access, Group, Invalidated, Participant, Replay, Standing},
     key::Key,
 };
 
-/// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
-const DOUBT_TIMEOUTS: u32 = 2;
+/// How long a replay may take, in idle timeouts. It can have megabytes.
+const REPLAY_TIMEOUTS: u32 = 2;
 
 impl Local {
     pub(super) fn has_lease(&self, now: Instant) -> bool {
@@ -41,17 +33,16 @@ impl Local {
 
     /// Waits briefly for a lease. Returns false if the local values must be bypassed, as they always are on an observer.
     pub(super) async fn acquire_lease(&self) -> bool {
-        let limit = self.shared().context.config.profile.idle_timeout * DOUBT_TIMEOUTS;
         let mut retry = Retry::default();
         while !self.has_lease(Instant::now()) {
-            let (group, in_doubt_since) = {
+            let access = {
                 let (group, standing) = self.renew();
-                (group, standing.in_doubt_since)
+                standing.access(&group)
             };
-            match in_doubt_since {
-                None => break,
-                Some(since) if group.on(group.view.me()).is_none() || since.elapsed() >= limit => return false,
-                Some(_) => retry.pause(self.shared()).await,
+            match access {
+                Access::Granted => break,
+                Access::Wait => retry.pause(self.shared()).await,
+                Access::Bypass => return false,
             }
         }
         true
@@ -61,36 +52,11 @@ impl Local {
     pub(super) fn renew(&self) -> (Arc<Group>, MutexGuard<'_, Standing>) {
         let mut standing = self.standing.lock().expect("no panic under this lock");
         let group = self.group();
-        let now = Instant::now();
-        let view = &group.view;
-        let profile = &self.shared().context.config.profile;
-        // Half the silence after which a member is declared dead, but longer than the time between renewals.
-        let length = profile.gossip_interval * (profile.phi_threshold as u32 / 2).max(2);
-        if now >= std::mem::replace(&mut standing.checked, now) + length {
-            standing.coherence.paused();
-        }
-        let registered_until = **self.shared().lifecycle.registered_until.load();
-        let is_unregistered = registered_until.is_some_and(|until| until <= now);
-        if std::mem::replace(&mut standing.is_unregistered, is_unregistered) && !is_unregistered {
-            standing.coherence.paused();
-        }
-        standing.promises.retain(|_, until| now < *until);
-        let mut until = now + length;
-        if let Some(registered_until) = registered_until {
-            let confirmed = standing.confirmed.filter(|(digest, _)| *digest == group.digest);
-            until = until.min(confirmed.map_or(registered_until, |(_, promised)| promised.max(registered_until)));
-        }
-        let peers = group.participants.iter().filter(|peer| peer.node != *view.me()).cloned().collect();
-        standing
-            .coherence
-            .observe(peers, |peer| view.member(&peer.node).is_some_and(|it| it.incarnation == peer.incarnation));
-        // A joining member has not completed any invalidation without the others.
-        let is_verified = !standing.coherence.is_behind()
-            && standing.coherence.unverified().0.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
-        let is_granted =
-            is_verified && now < until && group.on(view.me()).is_some() && !group.is(view.me(), MemberState::Joining);
-        standing.in_doubt_since = (!is_granted).then(|| standing.in_doubt_since.unwrap_or(now));
-        self.lease.store(is_granted.then(|| Arc::new(Lease { view: view.clone(), until })));
+        let context = &self.shared().context;
+        let began = context.began();
+        let registered_until = self.shared().lifecycle.registered_until.load().map(|until| until - began);
+        let until = standing.renew(context.uptime(), &group, registered_until);
+        self.lease.store(until.map(|until| Arc::new(Lease { view: group.view.clone(), until: began + until })));
         (group, standing)
     }
 
@@ -107,7 +73,7 @@ impl Local {
     pub(super) async fn verify_peers(self: &Arc<Self>) {
         let mut views = self.shared().lookup.view.subscribe();
         loop {
-            if self.renew().1.is_unregistered {
+            if self.renew().1.is_unregistered() {
                 self.confirm_group().await;
             } else {
                 let peers = self.renew().1.coherence.unverified().0.clone();
@@ -121,11 +87,10 @@ impl Local {
     async fn confirm_group(self: &Arc<Self>) {
         let group = self.group();
         let promise = self.shared().context.config.profile.idle_timeout;
-        let until = Instant::now() + promise;
-        let peers: Vec<_> = group.participants.iter().filter(|peer| peer.node != *group.view.me()).cloned().collect();
-        let replies = join_all(peers.iter().map(|peer| self.verify(peer, Some(promise)))).await;
+        let until = self.shared().context.uptime() + promise;
+        let replies = join_all(group.peers().map(|peer| self.verify(peer, Some(promise)))).await;
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
-            self.renew().1.confirmed = Some((group.digest, until));
+            self.renew().1.confirm(&group, until);
         }
     }
 
@@ -148,8 +113,8 @@ impl Local {
             if compare.group != group.digest {
                 return None;
             }
-            if let Some(until) = compare.promise.and_then(|promise| Instant::now().checked_add(promise)) {
-                standing.promises.insert(compare.from.clone(), until);
+            if let Some(length) = compare.promise {
+                standing.promise(compare.from.clone(), length);
             }
             standing.coherence.missed_by(&compare.from)
         };
@@ -178,7 +143,7 @@ impl Local {
         }
         let group = self.group();
         let call = Missed { from: group.on(group.view.me())?.clone(), of: peer.clone(), learned };
-        self.call(peer, &[], &call, self.shared().context.config.profile.idle_timeout * DOUBT_TIMEOUTS).await?
+        self.call(peer, &[], &call, self.shared().context.config.profile.idle_timeout * REPLAY_TIMEOUTS).await?
     }
 
     pub(super) async fn on_missed(self: Arc<Self>, _: Key, call: Missed) -> Option<Replay> {

@@ -37,7 +37,7 @@ use crate::{
     core::{
         membership::{Capability, ServiceId, View},
         router::RetryBudget,
-        services::{CacheUsage, Coherence, Group, Participant, statistics::Failures},
+        services::{CacheUsage, Group, Participant, Standing, statistics::Failures},
     },
     key::Key,
     runtime::Shared,
@@ -126,31 +126,11 @@ pub(super) struct Lease {
     pub(super) until: Instant,
 }
 
-/// What a lease is based on.
-pub(super) struct Standing {
-    pub(super) coherence: Coherence,
-    /// When the process was last known to run.
-    pub(super) checked: Instant,
-    /// Since when the node has had no lease.
-    pub(super) in_doubt_since: Option<Instant>,
-    /// Whether this node's record in etcd may have expired.
-    pub(super) is_unregistered: bool,
-    /// The digest of the group that all peers have confirmed meanwhile, and the end of their promises.
-    pub(super) confirmed: Option<(u64, Instant)>,
-    /// Until when this node has promised each such peer that no invalidation skips it.
-    pub(super) promises: BTreeMap<Participant, Instant>,
-}
-
 impl Local {
     pub(super) fn new(home: Home, settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
-        let standing = Standing {
-            coherence: Coherence::new((settings.max_bytes / 8).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as usize),
-            checked: Instant::now(),
-            in_doubt_since: None,
-            is_unregistered: false,
-            confirmed: None,
-            promises: BTreeMap::new(),
-        };
+        let context = &home.shared.context;
+        let log_bytes_max = (settings.max_bytes / 8).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as usize;
+        let standing = Standing::new(context.uptime(), &context.config.profile, log_bytes_max);
         Self {
             store: Store::new(settings.max_bytes, settings.stale_if_error, home.shared.context.rng().random()),
             group: CurrentGroup::new(&home.shared, settings.id()),

@@ -135,7 +135,7 @@ pub(super) enum Round {
     Unblock,
 }
 
-/// Exchanges the numbers of [missed invalidations](crate::core::services::Coherence). The reply is `None` while the
+/// Exchanges the numbers of missed invalidations (`core/services/coherence.rs`). The reply is `None` while the
 /// groups differ.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Compare {

@@ -382,6 +382,21 @@ mod tests {
         }
     }
 
+    impl View {
+        /// Returns the view of `n0`. Its members `n0`, `n1` and so on have these states, and these further capabilities.
+        pub(crate) fn example(members: &[(MemberState, &str)]) -> Self {
+            let mut all = BTreeMap::new();
+            for (number, (state, more)) in members.iter().enumerate() {
+                let mut member = Member::example(name(number), *state);
+                member.address.set_port(number as u16);
+                member.capabilities.0 += &format!(",{more}");
+                all.insert(name(number), member);
+            }
+            let ring = Ring::build(all.keys().map(|name| (name.clone(), 100)), RingOptions::default());
+            Self::new(name(0), all, Arc::new(ring), Duration::ZERO)
+        }
+    }
+
     fn name(number: usize) -> NodeName {
         NodeName::new(format!("n{number}")).unwrap()
     }

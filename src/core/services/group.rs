@@ -147,6 +147,11 @@ impl Group {
         self.participants.iter().find(|other| other.node == *node && other.version == self.version)
     }
 
+    /// Lists the participants on other nodes.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = &Participant> {
+        self.participants.iter().filter(|peer| peer.node != *self.view.me())
+    }
+
     /// Returns whether `node` is a member in this state.
     pub(crate) fn is(&self, node: &NodeName, state: MemberState) -> bool {
         self.view.member(node).is_some_and(|member| member.state == state)

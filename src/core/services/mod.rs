@@ -13,6 +13,7 @@
 //! | `rivalry` | what the hosts of durable actors do while some of them seem dead |
 //! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
+//! | `lease` | whether a member may serve its values |
 //! | `reload` | when a stale value is served |
 //! | `statistics`, `backlog`, `report` | what a node counts, which messages are late, and what operators are told |
 
@@ -25,6 +26,7 @@ mod group;
 pub(crate) mod handoff;
 mod idle;
 mod key_log;
+mod lease;
 pub(crate) mod message_tables;
 pub(crate) mod reach;
 mod reload;
@@ -37,9 +39,10 @@ mod usage;
 
 pub use self::usage::CacheUsage;
 pub(crate) use self::{
-    coherence::{Coherence, Invalidated, Replay},
+    coherence::{Invalidated, Replay},
     group::{Group, Participant},
     idle::IdleTable,
+    lease::{Access, Standing},
     reload::{Reload, ReloadStep},
     rivalry::Rivalry,
     silence::{Silences, Testimony},

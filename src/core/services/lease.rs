@@ -1,0 +1,153 @@
+//! Decides whether a member of a cache may serve its values (pure).
+//!
+//! An invalidation skips members that are considered dead. So a member holds back its values when a peer appears, and after a gap in
+//! its own running, until it has [compared numbers](Coherence) with its peers, and has dropped the keys that it has missed.
+//!
+//! With etcd, a member whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
+//! confirm its group. Each confirmation is a promise to count no invalidation without it for a short time.
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    coherence::Coherence,
+    group::{Group, Participant},
+};
+use crate::{config::Profile, core::membership::MemberState};
+
+/// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
+const WAIT_TIMEOUTS: u32 = 2;
+
+/// What a read does about the local values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Granted,
+    /// A lease is likely to come soon.
+    Wait,
+    /// It asks the owners or the loader instead.
+    Bypass,
+}
+
+/// What a member's lease is based on. Times are on any monotonic clock.
+#[derive(Debug)]
+pub(crate) struct Standing {
+    pub(crate) coherence: Coherence,
+    length: Duration,
+    wait_max: Duration,
+    /// When the process was last known to run.
+    checked: Duration,
+    without_lease_since: Option<Duration>,
+    /// Whether this member's record in etcd may have expired.
+    is_unregistered: bool,
+    /// The digest of the group that all peers have confirmed meanwhile, and the end of their promises.
+    confirmed: Option<(u64, Duration)>,
+    /// Until when this member has promised each such peer that no invalidation skips it.
+    promises: BTreeMap<Participant, Duration>,
+}
+
+impl Standing {
+    pub(crate) fn new(now: Duration, profile: &Profile, log_bytes_max: usize) -> Self {
+        Self {
+            coherence: Coherence::new(log_bytes_max),
+            // Half the silence after which a member is declared dead, but longer than the time between renewals.
+            length: profile.gossip_interval * (profile.phi_threshold as u32 / 2).max(2),
+            wait_max: profile.idle_timeout * WAIT_TIMEOUTS,
+            checked: now,
+            without_lease_since: None,
+            is_unregistered: false,
+            confirmed: None,
+            promises: BTreeMap::new(),
+        }
+    }
+
+    /// Takes in the group and the clock. Returns the end of the lease, if there is one. With etcd, this member's record is certain to
+    /// exist until `registered_until`.
+    pub(crate) fn renew(
+        &mut self,
+        now: Duration,
+        group: &Group,
+        registered_until: Option<Duration>,
+    ) -> Option<Duration> {
+        self.notice_gap(now);
+        self.notice_registration(now, registered_until);
+        self.promises.retain(|_, until| now < *until);
+        let view = &group.view;
+        let may_return =
+            |peer: &Participant| view.member(&peer.node).is_some_and(|it| it.incarnation == peer.incarnation);
+        self.coherence.observe(group.peers().cloned().collect(), may_return);
+        let until = self.lease_end(now, group, registered_until);
+        if now < until && self.is_up_to_date(group) {
+            self.without_lease_since = None;
+            return Some(until);
+        }
+        self.without_lease_since.get_or_insert(now);
+        None
+    }
+
+    /// Returns what a read does, as of the last renewal.
+    pub(crate) fn access(&self, group: &Group) -> Access {
+        match self.without_lease_since {
+            None => Access::Granted,
+            Some(_) if group.on(group.view.me()).is_none() => Access::Bypass,
+            Some(since) if self.checked >= since + self.wait_max => Access::Bypass,
+            Some(_) => Access::Wait,
+        }
+    }
+
+    /// Returns whether the lease needs the promises of all peers.
+    pub(crate) fn is_unregistered(&self) -> bool {
+        self.is_unregistered
+    }
+
+    /// Records that all peers of `group` have promised to count no invalidation without this member.
+    pub(crate) fn confirm(&mut self, group: &Group, until: Duration) {
+        self.confirmed = Some((group.digest, until));
+    }
+
+    /// Records this member's promise to `peer`.
+    pub(crate) fn promise(&mut self, peer: Participant, length: Duration) {
+        if let Some(until) = self.checked.checked_add(length) {
+            self.promises.insert(peer, until);
+        }
+    }
+
+    /// Returns whether an invalidation among `group` skips no peer that has a promise.
+    pub(crate) fn keeps_promises(&self, group: &Group) -> bool {
+        self.promises.keys().all(|peer| group.participants.contains(peer))
+    }
+
+    fn notice_gap(&mut self, now: Duration) {
+        if now >= self.checked + self.length {
+            self.coherence.paused();
+        }
+        self.checked = now;
+    }
+
+    fn notice_registration(&mut self, now: Duration, registered_until: Option<Duration>) {
+        let is_unregistered = registered_until.is_some_and(|until| until <= now);
+        if self.is_unregistered && !is_unregistered {
+            self.coherence.paused();
+        }
+        self.is_unregistered = is_unregistered;
+    }
+
+    fn lease_end(&self, now: Duration, group: &Group, registered_until: Option<Duration>) -> Duration {
+        let until = now + self.length;
+        let Some(registered_until) = registered_until else { return until };
+        match self.confirmed {
+            Some((digest, promised)) if digest == group.digest => until.min(promised.max(registered_until)),
+            _ => until.min(registered_until),
+        }
+    }
+
+    fn is_up_to_date(&self, group: &Group) -> bool {
+        let me = group.view.me();
+        let takes_part = group.on(me).is_some() && !group.is(me, MemberState::Joining);
+        let (unverified, _) = self.coherence.unverified();
+        // A joining member has not completed any invalidation without the others.
+        let is_verified = unverified.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
+        takes_part && is_verified && !self.coherence.is_behind()
+    }
+}

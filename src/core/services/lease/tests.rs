@@ -1,0 +1,112 @@
+use super::*;
+use crate::core::membership::{
+    MemberState::{Dead, Joining, Serving},
+    ServiceId, View,
+};
+
+const ROUND: Duration = Duration::from_millis(200);
+
+/// The member `n0` of a cache.
+struct Node {
+    standing: Standing,
+    group: Group,
+    now: Duration,
+    registered_until: Option<Duration>,
+}
+
+impl Node {
+    /// Returns a member that has compared numbers with peers in these states.
+    fn beside(peers: &[MemberState]) -> Self {
+        let standing = Standing::new(Duration::ZERO, &Profile::lan(), 1 << 20);
+        let mut node = Self { standing, group: group(peers), now: Duration::ZERO, registered_until: None };
+        node.renew();
+        node.compare();
+        node
+    }
+
+    fn renew(&mut self) -> Access {
+        let lease = self.standing.renew(self.now, &self.group, self.registered_until);
+        let access = self.standing.access(&self.group);
+        assert_eq!(lease.is_some(), access == Access::Granted);
+        access
+    }
+
+    fn see(&mut self, peers: &[MemberState]) -> Access {
+        self.group = group(peers);
+        self.renew()
+    }
+
+    fn compare(&mut self) -> Access {
+        let (_, epoch) = self.standing.coherence.unverified();
+        for peer in self.group.peers() {
+            self.standing.coherence.verified(peer, epoch);
+        }
+        self.renew()
+    }
+
+    fn stand_still(&mut self, millis: u64) -> Access {
+        self.now += Duration::from_millis(millis);
+        self.renew()
+    }
+
+    fn run(&mut self, millis: u64) -> Access {
+        let end = self.now + Duration::from_millis(millis);
+        while self.now < end {
+            self.now += ROUND;
+            self.renew();
+        }
+        self.renew()
+    }
+}
+
+fn group(peers: &[MemberState]) -> Group {
+    let states = [Serving].iter().chain(peers);
+    let view = View::example(&Vec::from_iter(states.map(|state| (*state, "cache/a/1"))));
+    Group::new(view.into(), &ServiceId { name: "cache/a".to_owned(), version: 1 })
+}
+
+#[test]
+fn a_gap_ends_the_lease_until_numbers_are_compared_but_a_late_round_does_not() {
+    let mut node = Node::beside(&[Serving]);
+    assert_eq!(node.stand_still(700), Access::Granted);
+    assert_eq!(node.stand_still(800), Access::Wait);
+    assert_eq!(node.compare(), Access::Granted);
+}
+
+#[test]
+fn a_peer_that_appears_ends_the_lease_unless_it_is_joining() {
+    let mut node = Node::beside(&[Dead]);
+    assert_eq!(node.see(&[Joining]), Access::Granted);
+    assert_eq!(node.see(&[Serving]), Access::Wait);
+    assert_eq!(node.run(5_800), Access::Wait);
+    assert_eq!(node.run(200), Access::Bypass);
+}
+
+#[test]
+fn an_unregistered_member_has_a_lease_only_while_its_group_has_promised() {
+    let mut node = Node::beside(&[Serving]);
+    node.registered_until = Some(Duration::from_secs(1));
+    assert_eq!(node.run(1_000), Access::Wait);
+    node.standing.confirm(&node.group, Duration::from_secs(4));
+    assert_eq!(node.run(2_800), Access::Granted);
+    assert_eq!(node.see(&[Dead]), Access::Wait);
+    assert_eq!(node.see(&[Serving]), Access::Wait);
+    assert_eq!(node.compare(), Access::Granted);
+    assert_eq!(node.run(200), Access::Wait);
+
+    node.registered_until = Some(Duration::MAX);
+    assert_eq!(node.renew(), Access::Wait);
+    assert_eq!(node.compare(), Access::Granted);
+}
+
+#[test]
+fn a_promise_forbids_skipping_its_peer_until_it_ends() {
+    let mut node = Node::beside(&[Serving]);
+    let peer = node.group.peers().next().unwrap().clone();
+    node.standing.promise(peer, Duration::from_secs(3));
+    assert!(node.standing.keeps_promises(&node.group));
+    node.see(&[Dead]);
+    assert!(!node.standing.keeps_promises(&node.group));
+    node.run(3_000);
+    assert!(node.standing.keeps_promises(&node.group));
+}
