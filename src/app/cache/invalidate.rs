@@ -60,13 +60,21 @@ impl Local {
         let nonce = self.shared().context.rng().random();
         let mut retry = Retry::default();
         loop {
-            let group = self.group();
+            let (group, is_in_doubt) = {
+                let (group, standing) = self.renew();
+                (group, standing.is_in_doubt())
+            };
             if ids == [ALL_KEYS]
                 && let Some(old) = group.participants.iter().find(|member| !self.is_upgraded(member))
             {
                 return Err(CacheError::Unsupported { node: old.node.clone() });
             }
-            match self.run_rounds(&group, ids, nonce).await {
+            let result = if is_in_doubt {
+                Err("this node to reach its cluster again after a stall".to_owned())
+            } else {
+                self.run_rounds(&group, ids, nonce).await
+            };
+            match result {
                 Ok(()) => {
                     self.warn_if_alone(&group);
                     return Ok(());

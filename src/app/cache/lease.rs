@@ -103,7 +103,7 @@ impl Local {
         };
         let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;
         self.catch_up(peer, missed).await;
-        self.renew().1.coherence.verified(peer, epoch);
+        self.renew().1.verified(peer, epoch);
         Some(())
     }
 

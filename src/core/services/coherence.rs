@@ -166,6 +166,11 @@ impl Coherence {
         self.peers = peers;
     }
 
+    /// Returns the live peers, as last observed.
+    pub(crate) fn peers(&self) -> &BTreeSet<Participant> {
+        &self.peers
+    }
+
     /// Records that this member was paused for so long that its peers may have declared it dead.
     pub(crate) fn paused(&mut self) {
         self.epoch += 1;

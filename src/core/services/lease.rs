@@ -3,13 +3,19 @@
 //! An invalidation skips members that are considered dead. So a member holds back its values when a peer appears, and after a gap in
 //! its own running, until it has [compared numbers](Coherence) with its peers, and has dropped the keys that it has missed.
 //!
+//! **A member that has stalled distrusts its own view.** If it has lost all its peers since a gap, it has probably just been too slow to
+//! hear them. It is then *in doubt*: it has no lease, and completes no invalidation.
+//!
 //! With etcd, a member whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
 //! confirm its group. Each confirmation is a promise to count no invalidation without it for a short time.
 
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
     coherence::Coherence,
@@ -19,6 +25,9 @@ use crate::{config::Profile, core::membership::MemberState};
 
 /// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
 const WAIT_TIMEOUTS: u32 = 2;
+
+/// A member that runs for this long without a gap, and still hears no peer, is cut off or alone.
+const DOUBT_MAX: Duration = Duration::from_secs(10);
 
 /// What a read does about the local values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +48,10 @@ pub(crate) struct Standing {
     /// When the process was last known to run.
     checked: Duration,
     without_lease_since: Option<Duration>,
+    /// When the latest gap ended.
+    resumed: Duration,
+    /// The peers from before the recent gaps. It is empty once this member has met any peer since.
+    unmet: BTreeSet<Participant>,
     /// Whether this member's record in etcd may have expired.
     is_unregistered: bool,
     /// The digest of the group that all peers have confirmed meanwhile, and the end of their promises.
@@ -56,6 +69,8 @@ impl Standing {
             wait_max: profile.idle_timeout * WAIT_TIMEOUTS,
             checked: now,
             without_lease_since: None,
+            resumed: now,
+            unmet: BTreeSet::new(),
             is_unregistered: false,
             confirmed: None,
             promises: BTreeMap::new(),
@@ -77,6 +92,8 @@ impl Standing {
         let may_return =
             |peer: &Participant| view.member(&peer.node).is_some_and(|it| it.incarnation == peer.incarnation);
         self.coherence.observe(group.peers().cloned().collect(), may_return);
+        // With etcd, a member's view does not depend on its own speed.
+        self.unmet.retain(|peer| registered_until.is_none() && may_be_running(peer, group));
         let until = self.lease_end(now, group, registered_until);
         if now < until && self.is_up_to_date(group) {
             self.without_lease_since = None;
@@ -93,6 +110,19 @@ impl Standing {
             Some(_) if group.on(group.view.me()).is_none() => Access::Bypass,
             Some(since) if self.checked >= since + self.wait_max => Access::Bypass,
             Some(_) => Access::Wait,
+        }
+    }
+
+    /// Returns whether this member has lost all its peers since a recent gap, as of the last renewal.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.coherence.peers().is_empty() && !self.unmet.is_empty()
+    }
+
+    /// Records the end of a comparison that began in `epoch`.
+    pub(crate) fn verified(&mut self, peer: &Participant, epoch: u64) {
+        self.coherence.verified(peer, epoch);
+        if epoch == self.coherence.unverified().1 {
+            self.unmet.clear();
         }
     }
 
@@ -121,6 +151,10 @@ impl Standing {
     fn notice_gap(&mut self, now: Duration) {
         if now >= self.checked + self.length {
             self.coherence.paused();
+            self.unmet.extend(self.coherence.peers().iter().cloned());
+            self.resumed = now;
+        } else if now >= self.resumed + DOUBT_MAX {
+            self.unmet.clear();
         }
         self.checked = now;
     }
@@ -148,6 +182,12 @@ impl Standing {
         let (unverified, _) = self.coherence.unverified();
         // A joining member has not completed any invalidation without the others.
         let is_verified = unverified.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
-        takes_part && is_verified && !self.coherence.is_behind()
+        takes_part && is_verified && !self.coherence.is_behind() && !self.is_in_doubt()
     }
+}
+
+/// Returns false if `peer` is known to have stopped, or to have left the group.
+fn may_be_running(peer: &Participant, group: &Group) -> bool {
+    let is_silent = group.view.member(&peer.node).is_none_or(|member| member.state == MemberState::Dead);
+    is_silent || group.participants.contains(peer)
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::core::membership::{
-    MemberState::{Dead, Joining, Serving},
+    MemberState::{Dead, Joining, Left, Serving},
     ServiceId, View,
 };
 
@@ -39,7 +39,7 @@ impl Node {
     fn compare(&mut self) -> Access {
         let (_, epoch) = self.standing.coherence.unverified();
         for peer in self.group.peers() {
-            self.standing.coherence.verified(peer, epoch);
+            self.standing.verified(peer, epoch);
         }
         self.renew()
     }
@@ -109,4 +109,45 @@ fn a_promise_forbids_skipping_its_peer_until_it_ends() {
     assert!(!node.standing.keeps_promises(&node.group));
     node.run(3_000);
     assert!(node.standing.keeps_promises(&node.group));
+}
+
+#[test]
+fn losing_all_peers_after_a_gap_causes_doubt_until_ten_seconds_have_no_gap() {
+    let mut node = Node::beside(&[Serving, Serving]);
+    node.stand_still(2_000);
+    node.see(&[Serving, Dead]);
+    assert!(!node.standing.is_in_doubt());
+    assert_eq!(node.see(&[Dead, Dead]), Access::Wait);
+    assert_eq!(node.stand_still(60_000), Access::Bypass);
+    node.run(9_800);
+    assert!(node.standing.is_in_doubt());
+    assert_eq!(node.run(200), Access::Granted);
+    assert_eq!(node.stand_still(2_000), Access::Granted);
+}
+
+#[test]
+fn meeting_a_peer_ends_the_doubt() {
+    let mut node = Node::beside(&[Serving]);
+    node.stand_still(2_000);
+    node.see(&[Dead]);
+    assert!(node.standing.is_in_doubt());
+    node.see(&[Serving]);
+    assert!(!node.standing.is_in_doubt());
+    node.compare();
+    assert_eq!(node.see(&[Dead]), Access::Granted);
+}
+
+#[test]
+fn late_rounds_earlier_deaths_goodbyes_and_etcd_cause_no_doubt() {
+    let after = |peers: &[MemberState], gap_ms, later: &[MemberState], registered_until| {
+        let mut node = Node::beside(peers);
+        node.registered_until = registered_until;
+        node.stand_still(gap_ms);
+        node.see(later)
+    };
+    assert_eq!(after(&[Serving], 700, &[Dead], None), Access::Granted);
+    assert_eq!(after(&[Dead], 2_000, &[Dead], None), Access::Granted);
+    assert_eq!(after(&[], 2_000, &[], None), Access::Granted);
+    assert_eq!(after(&[Serving], 2_000, &[Left], None), Access::Granted);
+    assert_eq!(after(&[Serving], 2_000, &[Dead], Some(Duration::MAX)), Access::Granted);
 }
