@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures::FutureExt;
+use quinn::ClientConfig;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -125,7 +126,7 @@ impl Net {
 
     async fn dial(self: Arc<Self>, address: SocketAddr, failures: u32) -> Result<Arc<Peer>, DialError> {
         let advertised = self.advertise();
-        let attempt = tokio::time::timeout(DIAL_TIMEOUT, self.handshake(address));
+        let attempt = tokio::time::timeout(DIAL_TIMEOUT, self.handshake(address, self.client(), self.silence_max));
         let outcome = tokio::select! {
             outcome = attempt => outcome.unwrap_or_else(|_| {
                 Err(DialError::Unreachable { address, cause: Obstacle::Timeout, reason: format!("no answer within {DIAL_TIMEOUT:?}") })
@@ -184,19 +185,22 @@ impl Net {
         }
     }
 
-    async fn handshake(&self, address: SocketAddr) -> Result<Arc<Peer>, DialError> {
+    /// Connects to `address`, whose first packet has to arrive within `silence_max`.
+    pub(super) async fn handshake(
+        &self,
+        address: SocketAddr,
+        client: ClientConfig,
+        silence_max: Duration,
+    ) -> Result<Arc<Peer>, DialError> {
         self.check_family(address)?;
         let unreachable = |(cause, reason)| DialError::Unreachable { address, cause, reason };
         // The name in the TLS hello is not the one that is verified: see identity.rs.
         let mut connecting = self
             .endpoint
-            .connect_with(self.client(), address, "datad")
+            .connect_with(client, address, "datad")
             .map_err(|error| unreachable((Obstacle::Other, error.to_string())))?;
-        if tokio::time::timeout(self.silence_max, connecting.handshake_data()).await.is_err() {
-            return Err(unreachable((
-                Obstacle::Timeout,
-                format!("no answer: nothing received for {:?}", self.silence_max),
-            )));
+        if tokio::time::timeout(silence_max, connecting.handshake_data()).await.is_err() {
+            return Err(unreachable((Obstacle::Timeout, format!("no answer: nothing received for {silence_max:?}"))));
         }
         let connection = connecting.await.map_err(|error| unreachable(refusal::explain(&error)))?;
         let hello = self.hello();

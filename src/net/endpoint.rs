@@ -25,7 +25,7 @@ use super::{
     no_socket::NoSocket,
     peer_service::PeerService,
     slot::ConnectionState,
-    transport::{DIAL_TIMEOUT, HANDSHAKES_MAX, payload_max, transport},
+    transport::{ACCEPT_TIMEOUT, DIAL_TIMEOUT, HANDSHAKES_MAX, payload_max, transport},
     wire::{HelloRefusal, REVISION, REVISION_OLDEST, REVISION_PREVIOUS_RELEASE},
 };
 use crate::{
@@ -85,6 +85,10 @@ pub(crate) struct Net {
     /// This node's current TLS identity.
     proof: ArcSwap<Proof>,
     transport: Arc<TransportConfig>,
+    /// The same, except that a handshake outlasts a longer silence. An established connection has the shorter idle timeout of its ends.
+    pub(super) patient_transport: Arc<TransportConfig>,
+    /// The addresses with a patient dial in progress.
+    pub(super) patient_dials: Mutex<BTreeSet<SocketAddr>>,
     /// What a simulated world puts in the place of TLS.
     insecure: Option<Sessions>,
     /// The revision of the messages that this node uses.
@@ -151,6 +155,9 @@ impl Net {
         profile: &Profile,
     ) -> std::io::Result<Arc<Self>> {
         let bound = socket.local_addr()?;
+        let mut patient_transport = transport(profile, &world.limits());
+        world.adjust_transport(&mut patient_transport);
+        patient_transport.max_idle_timeout(profile.idle_timeout.max(ACCEPT_TIMEOUT).try_into().ok());
         let mut transport = transport(profile, &world.limits());
         world.adjust_transport(&mut transport);
         let transport = Arc::new(transport);
@@ -193,6 +200,8 @@ impl Net {
             refused: watch::Sender::new(None),
             proof: ArcSwap::from_pointee(proof),
             transport,
+            patient_transport: Arc::new(patient_transport),
+            patient_dials: Mutex::default(),
             insecure,
             revision: if world.is_behind() {
                 REVISION_OLDEST

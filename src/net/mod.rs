@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Invariants: a [`Peer`] exists only after its certificate was verified and found to carry its
-//! name; everything that arrives on a connection is attributed to that name. At most one dial to an
-//! address runs at a time, and a failed one is not repeated before its back-off. Every wait on a
+//! name; everything that arrives on a connection is attributed to that name. At most one usual dial to an
+//! address runs at a time, and a failed one is not repeated before its back-off. `patient_dial` may add one. Every wait on a
 //! peer has a deadline.
 //!
 //! - **Data, copies and calls have separate limits**, and the connection window covers all stream windows, so slow
@@ -42,6 +42,7 @@ mod multiplex_client;
 mod multiplex_pair;
 mod multiplex_server;
 mod no_socket;
+mod patient_dial;
 mod peer;
 mod peer_service;
 mod refusal;

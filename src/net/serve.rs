@@ -21,7 +21,7 @@ use super::{
     peer_service::PeerService,
     refusal,
     transport::{
-        DIAL_TIMEOUT, GOSSIP_AHEAD, GOSSIP_COST, HANDSHAKE_COST, HANDSHAKES_AHEAD, HANDSHAKES_MAX, OPENING_TIMEOUT,
+        ACCEPT_TIMEOUT, GOSSIP_AHEAD, GOSSIP_COST, HANDSHAKE_COST, HANDSHAKES_AHEAD, HANDSHAKES_MAX, OPENING_TIMEOUT,
     },
     wire::{
         Delta, GOSSIP_BYTES_MAX, Hello, HelloRefusal, HelloReply, REVISION_VERSIONS, Rejection, Reply, StreamHeader,
@@ -59,7 +59,7 @@ impl Net {
                 let accepting = net.clone();
                 net.tasks.spawn(async move {
                     let remote = incoming.remote_address();
-                    let accept = tokio::time::timeout(DIAL_TIMEOUT + OPENING_TIMEOUT, accepting.accept(incoming));
+                    let accept = tokio::time::timeout(ACCEPT_TIMEOUT, accepting.accept(incoming));
                     tokio::select! {
                         outcome = accept => match outcome {
                             Ok(Ok(None)) => debug!(%remote, "this node dialled itself"),

@@ -12,6 +12,8 @@ use crate::{config::Profile, limits::Limits};
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that opens a stream has this long to send its header.
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The accepting side gives a handshake and its hello this long. A patient dial uses all of it.
+pub(super) const ACCEPT_TIMEOUT: Duration = DIAL_TIMEOUT.saturating_add(OPENING_TIMEOUT);
 /// Handshakes in progress before further ones are refused.
 pub(super) const HANDSHAKES_MAX: usize = 256;
 

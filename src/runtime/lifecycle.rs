@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{certificates::Certificates, context::Context, peers::Peers, saved_roster::RosterRecord};
 use crate::{
-    core::membership::{Explained, Joining, Roster, SeedStatus, View},
+    core::membership::{Explained, Joining, Newcomer, Roster, SeedStatus, View},
     key::NodeName,
     net::wire::HelloRefusal,
     util::published::Published,
@@ -53,6 +53,7 @@ pub(crate) struct Lifecycle {
     pub(crate) seeds: Published<Vec<SeedStatus>>,
     /// Whether this node has joined its cluster since the process began; never reset.
     joined: watch::Sender<bool>,
+    newcomer: Mutex<Newcomer>,
     /// Whether this node has been ready since the process began; never reset.
     pub(crate) ready: watch::Sender<bool>,
     /// The members whose pins and deny rules this node has taken over before that.
@@ -82,6 +83,7 @@ pub(crate) struct Lifecycle {
 impl Lifecycle {
     pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>, seeds: Vec<SeedStatus>) -> Self {
         Self {
+            newcomer: Newcomer::new(&context.config.seeds).into(),
             ready: watch::Sender::new(false),
             synced_with: Mutex::default(),
             is_sole_replica: AtomicBool::new(false),
@@ -135,6 +137,7 @@ impl Lifecycle {
         if !*self.joined.borrow() && self.lacking(view).is_empty() {
             tracing::info!(members = view.alive().count(), "joined");
             self.joined.send_replace(true);
+            self.context.services.is_newcomer.store(false, Ordering::Release);
         }
     }
 
@@ -170,12 +173,33 @@ impl Lifecycle {
         let expected = self.context.config.expect_members;
         let is_disposable = self.context.services.announced.is_disposable;
         let is_sole_replica = self.is_sole_replica.load(Ordering::Acquire);
-        Joining { seeds, alive, expected, rejection, is_disposable, is_sole_replica }.lacking()
+        let mut lacking = Joining { seeds, alive, expected, rejection, is_disposable, is_sole_replica }.lacking();
+        lacking.extend(self.lacking_as_newcomer(view));
+        lacking
     }
 
-    /// Returns whether a seed has answered, but no member is known yet. This node only seems to be alone then.
+    /// Returns what this node knows about the addresses of its seeds, unless it is no newcomer.
+    pub(crate) fn newcomer(&self) -> Option<MutexGuard<'_, Newcomer>> {
+        let is_newcomer = self.context.services.is_newcomer.load(Ordering::Acquire);
+        is_newcomer.then(|| self.newcomer.lock().expect("no panic under this lock"))
+    }
+
+    /// Returns whether this node knows only newcomers, and waits for another address of its seeds.
+    pub(crate) fn is_among_newcomers(&self, view: &View) -> bool {
+        self.lacking_as_newcomer(view).is_some()
+    }
+
+    fn lacking_as_newcomer(&self, view: &View) -> Option<Explained> {
+        self.newcomer()?.lacking(self.context.uptime(), view)
+    }
+
+    /// Returns whether `view` probably lacks the cluster: a seed has answered but no member is known yet, or only newcomers are.
     pub(crate) fn awaits_gossip(&self, view: &View) -> bool {
-        !*self.joined.borrow() && view.alive().count() <= 1 && self.seeds.load().iter().any(|seed| seed.answers)
+        if *self.joined.borrow() {
+            return false;
+        }
+        let seems_alone = view.alive().count() <= 1 && self.seeds.load().iter().any(|seed| seed.answers);
+        seems_alone || self.is_among_newcomers(view)
     }
 
     /// Returns the error for requests at a node that has reached none of its seeds.

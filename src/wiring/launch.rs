@@ -106,6 +106,7 @@ impl Plan {
             && matches!(self.coordination, Coordination::Gossip)
             && !is_previous_release;
         context.services.is_hosting = (!self.services.defers_hosting).into();
+        context.services.is_newcomer = (is_disposable && !seeds.is_empty()).into();
         context.services.announced = Services { is_disposable, is_previous_release, ..self.services };
         context.is_offline = self.is_offline;
         context.long_wait = self.long_wait;

@@ -305,10 +305,10 @@ impl State {
         Some(Detection { seen: observation(id, state, alive)?, heartbeat: state.heartbeat().into(), grace })
     }
 
-    /// Contacts all seeds if the node is alone, otherwise one, which is enough to join separate
+    /// Contacts all seeds if the node is isolated, otherwise one, which is enough to join separate
     /// parts.
     fn contact(&mut self, addresses: &[SocketAddr]) {
-        let chosen: Vec<SocketAddr> = if is_isolated(&self.local_view.parts.lookup) {
+        let chosen: Vec<SocketAddr> = if is_isolated(&self.local_view.parts) {
             addresses.to_vec()
         } else {
             addresses.choose(&mut self.rng).copied().into_iter().collect()

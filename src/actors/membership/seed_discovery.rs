@@ -15,9 +15,9 @@ use tracing::{info, warn};
 
 use super::{Parts, message::Message};
 use crate::{
-    core::membership::{Member, MemberState, Obstacle, SeedStatus, Solitude},
-    net::{DialError, Net, wire::HelloRefusal},
-    runtime::lookup::Lookup,
+    core::membership::{Explained, Member, MemberState, Obstacle, SeedStatus, Solitude},
+    key::NodeName,
+    net::{DialError, wire::HelloRefusal},
 };
 
 /// How often a node contacts seeds although it knows other members: this joins separate clusters.
@@ -39,7 +39,7 @@ impl SeedDiscovery {
     /// Looks up the seeds if it is due at the tick of this number.
     pub(super) fn seek(&mut self, parts: &Parts, ticks: u32, myself: &ActorRef<Message>) {
         let profile = &parts.context.config.profile;
-        let every = if is_isolated(&parts.lookup) {
+        let every = if is_isolated(parts) {
             ISOLATED_SEED_TICKS
         } else {
             u32::try_from(SEED_INTERVAL.as_millis() / profile.gossip_interval.as_millis().max(1)).unwrap_or(1).max(1)
@@ -75,17 +75,25 @@ impl SeedDiscovery {
                 addresses.retain(is_own_family);
             }
         }
-        let others = resolved.iter().flatten().flatten().copied().filter(|address| *address != own).collect();
+        let others: Vec<SocketAddr> =
+            resolved.iter().flatten().flatten().copied().filter(|address| *address != own).collect();
+        if let Some(mut newcomer) = parts.lifecycle.newcomer() {
+            newcomer.resolved(&parts.context.config.seeds, &resolved);
+        }
+        if parts.lifecycle.is_among_newcomers(&parts.lookup.view.load()) {
+            for address in &others {
+                parts.peers.net.dial_patiently(*address);
+            }
+        }
         if self.trying {
             return others;
         }
         self.trying = true;
-        let context = parts.context.clone();
-        let net = parts.peers.net.clone();
+        let node = parts.clone();
         let myself = myself.clone();
         parts.context.spawn(async move {
-            let seeds = context.config.seeds.iter().zip(resolved);
-            let seeds = join_all(seeds.map(|(seed, resolved)| try_seed(&net, seed, resolved))).await;
+            let seeds = node.context.config.seeds.iter().zip(resolved);
+            let seeds = join_all(seeds.map(|(seed, resolved)| try_seed(&node, seed, resolved))).await;
             let _ = myself.send_message(Message::SeedsTried(seeds));
         });
         others
@@ -122,34 +130,51 @@ impl SeedDiscovery {
     }
 }
 
-/// Returns whether no other member is known to be alive.
-pub(super) fn is_isolated(lookup: &Lookup) -> bool {
-    lookup.view.load().alive().count() <= 1
+/// Returns whether no other member is known to be alive, or only newcomers that may not be the cluster.
+pub(super) fn is_isolated(parts: &Parts) -> bool {
+    let view = parts.lookup.view.load();
+    view.alive().count() <= 1 || parts.lifecycle.is_among_newcomers(&view)
 }
 
 /// Connects to every address of a seed, or finds that it is connected.
-async fn try_seed(net: &Arc<Net>, seed: &str, resolved: Result<Vec<SocketAddr>, String>) -> SeedStatus {
-    let addresses = match resolved {
-        Ok(addresses) => addresses,
-        Err(error) => return SeedStatus::unresolved(seed, &error),
-    };
+async fn try_seed(parts: &Parts, seed: &str, resolved: Result<Vec<SocketAddr>, String>) -> SeedStatus {
+    match resolved {
+        Ok(addresses) => {
+            let tried = addresses.into_iter().map(|address| try_address(parts, address));
+            SeedStatus::tried(seed, &join_all(tried).await)
+        }
+        Err(error) => SeedStatus::unresolved(seed, &error),
+    }
+}
+
+async fn try_address(parts: &Parts, address: SocketAddr) -> Result<(), Explained> {
+    let net = &parts.peers.net;
     let own = net.advertise();
-    let tried = addresses.into_iter().map(|address| async move {
-        let itself = (Obstacle::OwnAddress, SeedStatus::SELF_REASON.to_owned());
-        if address == own {
-            return Err(itself);
+    let itself = (Obstacle::OwnAddress, SeedStatus::SELF_REASON.to_owned());
+    if address == own {
+        return Err(itself);
+    }
+    match net.peer(address, None).await {
+        Ok(peer) => {
+            note_answer(parts, address, &peer.name);
+            Ok(())
         }
-        match net.peer(address, None).await {
-            Ok(_) => Ok(()),
-            // Its own name at its own address: the node has reached itself by another address.
-            Err(DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. }) if at == own => Err(itself),
-            Err(DialError::Refused { refusal, .. }) => {
-                let is_taken = matches!(refusal, HelloRefusal::NameInUse { .. });
-                Err((if is_taken { Obstacle::NameInUse } else { Obstacle::Other }, format!("refused: {refusal}")))
-            }
-            Err(DialError::Unreachable { cause, reason, .. }) => Err((cause, reason)),
-            Err(error) => Err((Obstacle::Other, error.to_string())),
+        // Its own name at its own address: the node has reached itself by another address.
+        Err(DialError::Refused { refusal: HelloRefusal::NameInUse { at, .. }, .. }) if at == own => {
+            note_answer(parts, address, &parts.context.name);
+            Err(itself)
         }
-    });
-    SeedStatus::tried(seed, &join_all(tried).await)
+        Err(DialError::Refused { refusal, .. }) => {
+            let is_taken = matches!(refusal, HelloRefusal::NameInUse { .. });
+            Err((if is_taken { Obstacle::NameInUse } else { Obstacle::Other }, format!("refused: {refusal}")))
+        }
+        Err(DialError::Unreachable { cause, reason, .. }) => Err((cause, reason)),
+        Err(error) => Err((Obstacle::Other, error.to_string())),
+    }
+}
+
+fn note_answer(parts: &Parts, address: SocketAddr, name: &NodeName) {
+    if let Some(mut newcomer) = parts.lifecycle.newcomer() {
+        newcomer.answered(address, name.clone());
+    }
 }

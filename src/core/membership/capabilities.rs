@@ -41,6 +41,8 @@ impl Capability<'static> {
 
     /// Keeps nothing across a restart; see [`Member::is_disposable`](super::Member::is_disposable). Depends on the node.
     pub(crate) const DISPOSABLE: Self = Self("disposable");
+    /// Is disposable, and has not joined its cluster yet. This changes while the node runs.
+    pub(crate) const NEWCOMER: Self = Self("newcomer");
     /// Takes over the silent hosts that a stopping member has witnessed. Only a node with services announces it.
     pub(crate) const SILENCES: Self = Self("silences");
     /// Replays the keys that a member of a cache has missed, and copies values in batches. Only a node with services announces it.

@@ -6,7 +6,7 @@
 //!                        gone, removals: former members, and those that must not be listed
 //! ```
 //!
-//! `mass_failure` pauses repairs after large losses, and `seeds` decides when a node has joined. `clocks`, `settings`
+//! `mass_failure` pauses repairs after large losses, and `seeds` and `newcomer` decide when a node has joined. `clocks`, `settings`
 //! and `serves` detect members with clock skew, different settings or a different kind of data. `load` and
 //! `origin_problem` are reports for operators. `local_health` and `suspicions` keep slow members from counting as dead.
 //!
@@ -41,6 +41,7 @@ mod gone;
 mod load;
 mod local_health;
 mod mass_failure;
+mod newcomer;
 pub(crate) mod node_info;
 mod observation;
 mod obstacle;
@@ -63,6 +64,7 @@ pub(crate) use self::{
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
     local_health::LocalHealth,
     mass_failure::MassFailure,
+    newcomer::Newcomer,
     node_info::{AdvertisedState, LedgerDigest, NodeInfo, Role},
     observation::{Departed, Observation},
     obstacle::Explained,

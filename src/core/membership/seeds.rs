@@ -12,7 +12,7 @@ use super::obstacle::{Explained, Obstacle};
 /// Seeds that are named in a message. `status` lists all.
 const NAMED_MAX: usize = 4;
 /// Longer than the 30 s for which Kubernetes' name servers cache an answer.
-const SOLITUDE_MIN: Duration = Duration::from_secs(35);
+pub(super) const SOLITUDE_MIN: Duration = Duration::from_secs(35);
 /// Without that setting, a Service lists only ready pods, and no pod becomes ready without it.
 const POD_ADVICE: &str = " (in Kubernetes, the headless Service needs publishNotReadyAddresses: true)";
 
@@ -138,10 +138,17 @@ impl Joining<'_> {
 
 fn unanswered(seeds: &[SeedStatus]) -> String {
     let word = |seed: &SeedStatus| format!("{}: {}", seed.address, seed.reason.as_deref().unwrap_or("reachable"));
-    let mut words: Vec<String> = seeds.iter().take(NAMED_MAX).map(word).collect();
-    let more = seeds.len().saturating_sub(NAMED_MAX);
-    words.extend((more > 0).then(|| format!("and {more} more")));
-    words.join("; ")
+    abridged(seeds.iter().map(word).collect(), "; ")
+}
+
+/// Joins the first few of `words`, and counts the others.
+pub(super) fn abridged(mut words: Vec<String>, separator: &str) -> String {
+    let more = words.len().saturating_sub(NAMED_MAX);
+    words.truncate(NAMED_MAX);
+    if more > 0 {
+        words.push(format!("and {more} more"));
+    }
+    words.join(separator)
 }
 
 #[cfg(test)]

@@ -47,6 +47,8 @@ pub(crate) struct ServiceState {
     /// The calls that wait for this node's actors.
     pub(crate) actor_calls: Arc<Semaphore>,
     pub(crate) is_hosting: AtomicBool,
+    /// See [`Capability::NEWCOMER`].
+    pub(crate) is_newcomer: AtomicBool,
     /// The actor types without an instance, each with its number of claims so far.
     pub(crate) idle_types: Mutex<BTreeMap<ServiceId, u64>>,
     /// The latest group of each actor type that this node calls, by name and version.
@@ -84,6 +86,7 @@ impl Default for ServiceState {
             reporters: Mutex::default(),
             actor_calls: Arc::new(Semaphore::new(ACTOR_CALLS_MAX)),
             is_hosting: AtomicBool::new(true),
+            is_newcomer: AtomicBool::new(false),
             idle_types: Mutex::default(),
             actor_groups: Mutex::default(),
             caches: Mutex::default(),
@@ -98,9 +101,10 @@ impl ServiceState {
         let idle_types = self.idle_types.lock().expect("no panic under this lock").clone();
         let idle = idle_types.into_iter().map(|(service, claims)| service.idle_capability(claims));
         let excused = (!self.is_hosting.load(Ordering::Relaxed)).then(|| Capability::NO_ACTORS.0.to_owned());
+        let newcomer = self.is_newcomer.load(Ordering::Acquire).then(|| Capability::NEWCOMER.0.to_owned());
         let stores = if self.announced.is_previous_release { BTreeMap::new() } else { self.stores().clone() };
         let stores = stores.into_iter().map(|(actor, report)| report.capability(actor));
-        self.announced.capabilities().chain(idle).chain(excused).chain(stores)
+        self.announced.capabilities().chain(idle).chain(excused).chain(newcomer).chain(stores)
     }
 
     /// Returns what the node announces about the store of each durable type.
