@@ -264,8 +264,15 @@ impl Machine {
     }
 
     pub(crate) fn sees_serving(&self, other: &Self) -> bool {
-        let state = self.client().and_then(|client| Some(client.view().member(&other.node_name)?.state));
-        state == Some(MemberState::Serving)
+        self.state_of(other) == Some(MemberState::Serving)
+    }
+
+    pub(crate) fn sees_dead(&self, other: &Self) -> bool {
+        self.state_of(other) == Some(MemberState::Dead)
+    }
+
+    fn state_of(&self, other: &Self) -> Option<MemberState> {
+        Some(self.client()?.view().member(&other.node_name)?.state)
     }
 
     /// What its node does.

@@ -42,6 +42,12 @@ pub(crate) enum Disturbance {
     Deployment,
     /// The machine with this number is paused, stopping or off.
     Machine(usize),
+    /// The reader has rightly declared the writer dead, and has not met it since, for example because they are paused in turn. Neither
+    /// can tell that from a partition.
+    Estranged {
+        reader: usize,
+        writer: usize,
+    },
 }
 
 impl Disturbance {

@@ -38,6 +38,8 @@ impl Run {
                 present.push(Disturbance::Members);
             }
         }
+        self.estranged = estranged(&self.cluster.machines, &self.estranged);
+        present.extend(&self.estranged);
         if present.contains(&Disturbance::Members) && self.has_had_fault() {
             present.push(Disturbance::Deployment);
         }
@@ -63,6 +65,20 @@ impl Run {
         let from = if self.has_had_fault() { self.faults.changed.max(self.rolled) + RECOVERY } else { Duration::ZERO };
         (0..machines.len()).filter(|number| is_healthy(&machines[*number])).map(|number| (number, from)).collect()
     }
+}
+
+/// Lists the pairs that are [estranged](Disturbance::Estranged) now. A false suspicion of a machine that runs does not count.
+fn estranged(machines: &[Machine], before: &[Disturbance]) -> Vec<Disturbance> {
+    let mut pairs = Vec::new();
+    for (reader, reading) in machines.iter().enumerate() {
+        for (writer, writing) in machines.iter().enumerate() {
+            let pair = Disturbance::Estranged { reader, writer };
+            if (!writing.is_well() || before.contains(&pair)) && reading.sees_dead(writing) {
+                pairs.push(pair);
+            }
+        }
+    }
+    pairs
 }
 
 /// Returns the machines that `faults` break, or `None` if those are more than the others have to work around.

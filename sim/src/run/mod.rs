@@ -87,7 +87,7 @@ pub use crate::{cluster, oracle::probes};
 use crate::{
     cluster::{Cluster, Deployment, Parts, rng},
     data::{Data, custom::Custom},
-    env::{Application, Surroundings, logs},
+    env::{Application, Disturbance, Surroundings, logs},
     invariants::{
         CALM, s01_no_going_back::NoGoingBack, s03_same_owners::SameOwners, s04_few_move::FewMove,
         s13_repairs_go_on::Repairs, s19_nothing_copied::InPlace, s19_remembered::Remembered, s22_honest::Lacking,
@@ -286,6 +286,7 @@ struct Run {
     healed: Duration,
     /// Until when an application's members may be split.
     split_until: Duration,
+    estranged: Vec<Disturbance>,
     /// When a rolling restart was last seen.
     rolled: Duration,
     next_check: Duration,
@@ -394,6 +395,7 @@ impl Run {
             absences_since: None,
             healed: Duration::ZERO,
             split_until: Duration::ZERO,
+            estranged: Vec::new(),
             rolled: Duration::ZERO,
             next_check: Duration::ZERO,
             next_status: Duration::ZERO,

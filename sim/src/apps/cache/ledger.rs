@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::env::{
-    Disturbance::{Crash, Etcd, Machine, Members, Network, Pause},
+    Disturbance::{Crash, Estranged, Etcd, Machine, Members, Network, Pause},
     Env, FaultClass,
 };
 
@@ -45,7 +45,10 @@ pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began:
         !env.had(&[Network, Etcd, Pause], invalidation.began.saturating_sub(AFTERMATH))
             || !env.had(&[Machine(invalidation.machine)], invalidation.began.min(began.saturating_sub(AFTERMATH)))
     };
-    invalidations.iter().rev().find(is_binding).map_or(0, |invalidation| invalidation.version)
+    let is_in_reach = |invalidation: &&Invalidation| {
+        !env.had(&[Estranged { reader: env.machine(), writer: invalidation.machine }], began)
+    };
+    invalidations.iter().rev().filter(is_in_reach).find(is_binding).map_or(0, |invalidation| invalidation.version)
 }
 
 /// Returns whether all members have agreed on each other since `since`.
