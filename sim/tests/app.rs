@@ -10,6 +10,8 @@ mod durable;
 #[path = "../examples/shop/main.rs"]
 mod example;
 mod readme;
+#[path = "app/stalls.rs"]
+mod stalls;
 #[path = "app/surroundings.rs"]
 mod surroundings;
 #[path = "app/tickets.rs"]

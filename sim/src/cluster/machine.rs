@@ -7,7 +7,7 @@ use std::{
 };
 
 use datad_gossip::{
-    Client, Drained, MemberState, Node, Pin, StartError, Status,
+    Client, Drained, Member, MemberState, Node, Pin, StartError, Status,
     key::{Key, NodeName, Zone},
 };
 use tokio::{io::DuplexStream, sync::mpsc};
@@ -269,6 +269,11 @@ impl Machine {
 
     pub(crate) fn sees_dead(&self, other: &Self) -> bool {
         self.state_of(other) == Some(MemberState::Dead)
+    }
+
+    /// Returns whether its node says this of itself.
+    pub(crate) fn announces(&self, condition: fn(&Member) -> bool) -> bool {
+        self.client().is_some_and(|client| client.view().member(&self.node_name).is_some_and(condition))
     }
 
     fn state_of(&self, other: &Self) -> Option<MemberState> {

@@ -20,7 +20,7 @@ pub enum FaultClass {
     Disk,
     /// The database and the outside services are slow or fail, at least for one request.
     Database,
-    /// A node is starting or stopping, after the cluster has first formed.
+    /// A node is starting or stopping, after the cluster has first formed. One that has stepped aside counts too.
     Deployment,
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Disturbance {
     Disk,
     /// One of the first three is present, or the members may not have met again since.
     Split,
-    /// A node starts or stops.
+    /// A node starts or stops, or is aside.
     Members,
     /// The same, because of a fault.
     Deployment,

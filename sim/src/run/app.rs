@@ -2,6 +2,8 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use datad_gossip::Member;
+
 use super::{CHECK_INTERVAL, HEALING, Run};
 use crate::{cluster::Machine, model::Violation, script::BuiltinApp};
 
@@ -98,6 +100,7 @@ impl Run {
         let core = self.script.core();
         let nodes = || self.cluster.machines.iter().filter(|it| it.is_node && core.contains(it.name.as_str()));
         self.faults.to_restart() == 0
+            && !nodes().any(|machine| machine.announces(Member::is_stalling))
             && nodes().all(|machine| !machine.is_working() && nodes().all(|other| machine.sees_serving(other)))
     }
 

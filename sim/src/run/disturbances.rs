@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use datad_gossip::Member;
+
 use super::Run;
 use crate::{
     cluster::Machine,
@@ -34,7 +36,7 @@ impl Run {
             if !machine.is_well() {
                 present.push(Disturbance::Machine(number));
             }
-            if machine.started().is_some() && !machine.is_serving() {
+            if (machine.started().is_some() && !machine.is_serving()) || machine.announces(Member::is_aside) {
                 present.push(Disturbance::Members);
             }
         }
@@ -88,7 +90,7 @@ fn broken_by<'a>(faults: &[&'a FaultKind], running: usize) -> Option<Vec<&'a Nam
         // Both ends of one link reach each other through a third machine.
         [FaultKind::Cut { from, to, .. }] if from.len() == 1 && to.len() == 1 && running > 2 => Some(Vec::new()),
         // These keep changing, so the recovery never ends.
-        [FaultKind::Flap { .. } | FaultKind::DegradedLinks { .. } | FaultKind::Slow { .. }] => None,
+        [FaultKind::Flap { .. } | FaultKind::DegradedLinks { .. }] => None,
         [fault] => Some(fault.victims()).filter(|victims| victims.len() == 1),
         _ => None,
     }

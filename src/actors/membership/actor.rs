@@ -15,6 +15,7 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use tokio::sync::{mpsc, oneshot};
+use tracing::{info, warn};
 
 use super::{
     Parts,
@@ -29,8 +30,8 @@ use super::{
 use crate::{
     config::Profile,
     core::membership::{
-        AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, Suspicions,
-        UNLISTED_MAX, heartbeat_interval_max,
+        AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, Stalls, Substitute,
+        Suspicions, UNLISTED_MAX, heartbeat_interval_max,
     },
     key::NodeName,
     net::Net,
@@ -63,6 +64,7 @@ pub(crate) struct State {
     departed: DepartedSync,
     reaper: Reaper,
     health: LocalHealth,
+    stalls: Stalls,
     suspicions: Suspicions,
 }
 
@@ -81,6 +83,7 @@ impl Actor for Membership {
         let chitchat = spawn_chitchat(chitchat_config(identity, profile), pairs, &transport).await?;
         let interval = parts.context.config.profile.gossip_interval;
         let health = LocalHealth::new(parts.context.uptime(), interval);
+        let stalls = Stalls::new(profile);
         let suspicions = Suspicions::default();
         myself.send_after(interval, || Message::Tick);
         let rng = parts.context.rng();
@@ -89,7 +92,7 @@ impl Actor for Membership {
         let departed = DepartedSync::default();
         let reaper = Reaper::default();
         let mut state =
-            State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper, health, suspicions };
+            State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper, health, stalls, suspicions };
         state.poll().await;
         Ok(state)
     }
@@ -195,8 +198,9 @@ impl State {
 
     /// Measures how late this round is, limits requests accordingly, and tells the other members.
     async fn check_own_health(&mut self) {
-        let Parts { context, gossip, .. } = &self.local_view.parts;
-        let now = context.uptime();
+        let now = self.local_view.parts.context.uptime();
+        self.count_stalls(now);
+        let gossip = &self.local_view.parts.gossip;
         self.health.start_round(now, gossip.load_shedder.unused_quota());
         gossip.load_shedder.set_quota(self.health.quota());
         let seconds = self.health.grace(now).as_millis().div_ceil(1000);
@@ -208,6 +212,26 @@ impl State {
                 }
             })
             .await;
+    }
+
+    /// Lets a node with actors or caches step aside, or come back.
+    fn count_stalls(&mut self, now: Duration) {
+        let Parts { context, lookup, .. } = &self.local_view.parts;
+        let announced = &context.services.announced;
+        if announced.ids.is_empty() || announced.is_previous_release {
+            return;
+        }
+        let was_aside = self.stalls.is_aside();
+        self.stalls.start_round(now, self.health.has_stalled(now), || Substitute::in_view(&lookup.view.load()));
+        context.services.absences().set_stalls(self.stalls.count(), self.stalls.is_aside());
+        let quiet_period = self.stalls.quiet_period();
+        match (was_aside, self.stalls.is_aside()) {
+            (false, true) => {
+                warn!(?quiet_period, "this node keeps stalling; leaving its actors and caches to the others")
+            }
+            (true, false) => info!("this node takes part in its actors and caches again"),
+            _ => {}
+        }
     }
 
     /// Occasionally gossips to a departed member, so that a partition heals. As in chitchat, the probability grows with

@@ -109,7 +109,8 @@ impl Local {
         let is_upgraded = self.is_upgraded(member);
         let lists = into_calls(ids.iter().cloned(), |id| if is_upgraded { id.len() + 4 } else { CALL_BYTES_MAX });
         let me = group.view.me();
-        let caller = &Caller { node: me.clone(), incarnation: group.on(me).map(|me| me.incarnation) };
+        let own = group.on(me).or(group.absent_self());
+        let caller = &Caller { node: me.clone(), incarnation: own.map(|own| own.incarnation) };
         let replies = lists.into_iter().map(|mut more| async move {
             let id = more.swap_remove(0);
             let call = Invalidate { id, more, nonce, round, group: group.digest, caller: Some(caller.clone()) };
@@ -127,7 +128,7 @@ impl Local {
 
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
-        let mut counts = call.group == group.digest && standing.keeps_promises(&group);
+        let mut counts = [group.digest, group.digest_of_all].contains(&call.group) && standing.keeps_promises(&group);
         let mut ids = call.more;
         ids.push(call.id);
         match call.round {

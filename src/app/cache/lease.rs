@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     app::services::Retry,
-    core::services::{Access, Group, Invalidated, Participant, Replay, Standing},
+    core::{
+        membership::Absence,
+        services::{Access, Group, Invalidated, Participant, Replay, Standing},
+    },
     key::Key,
 };
 
@@ -56,7 +59,11 @@ impl Local {
         let began = context.began();
         let registered_until = self.shared().lifecycle.registered_until.load().map(|until| until - began);
         let until = standing.renew(context.uptime(), &group, registered_until);
+        if standing.take_outdated_values() {
+            self.store.remove(&Invalidated::All);
+        }
         self.lease.store(until.map(|until| Arc::new(Lease { view: group.view.clone(), until: began + until })));
+        self.home.announce_absence(&self.id, standing.is_absent(&group).then_some(Absence::Clean));
         (group, standing)
     }
 
@@ -102,6 +109,7 @@ impl Local {
             (Compare { from, missed, promise, group: group.digest }, standing.coherence.unverified().1)
         };
         let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;
+        self.renew().1.coherence.told(peer, compare.missed);
         self.catch_up(peer, missed).await;
         self.renew().1.verified(peer, epoch);
         Some(())

@@ -60,7 +60,7 @@ pub(super) struct Local {
     pub(super) counts: Counts,
     loads: Mutex<Loads>,
     pub(super) warnings: Warnings,
-    id: ServiceId,
+    pub(super) id: ServiceId,
     pub(super) store: Store,
     /// The misses in progress, by the serial of their ticket.
     pub(super) flights: SingleFlight<(u64, Stage), Loaded>,

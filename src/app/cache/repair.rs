@@ -89,6 +89,9 @@ impl Local {
     /// Replicates the values whose owners differ from those `before`, and those received since `disputed`, when members
     /// may have disagreed about the group. `left` counts the copies that are still to be made.
     async fn repair(&self, before: &Group, disputed: Instant, left: &AtomicUsize) {
+        if self.group().on(&self.shared().context.name).is_none() {
+            return;
+        }
         let mut ids = self.misplaced(before, disputed).await;
         let mut retry = Retry::default();
         for attempt in 0..ATTEMPTS {

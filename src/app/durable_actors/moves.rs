@@ -24,9 +24,12 @@ use crate::{
             calls::{self, Address, Call, WhenFull},
         },
     },
-    core::services::{
-        Group, Participant,
-        handoff::{Verdict, Vote},
+    core::{
+        membership::Absence,
+        services::{
+            Group, Participant,
+            handoff::{Verdict, Vote},
+        },
     },
     key::Key,
 };
@@ -165,6 +168,20 @@ impl Host {
         let mut retry = Retry::default();
         while self.call(rival, &key, &Settled { placement }).await != Some(true) {
             retry.pause(self.shared()).await;
+        }
+    }
+
+    /// Leaves the group after this node has stepped aside and finished its calls, so that no other host waits for it.
+    pub(super) async fn keep_absence(&self) {
+        self.home.while_aside(|()| self.review_absence()).await;
+    }
+
+    fn review_absence(&self) {
+        let (group, table) = self.table();
+        match (group.is_relieved(), table.running.is_empty()) {
+            (true, true) => self.home.announce_absence(&self.settings.protocol.service_id(), Some(Absence::Clean)),
+            (false, false) => self.home.announce_absence(&self.settings.protocol.service_id(), None),
+            (true, false) | (false, true) => {}
         }
     }
 

@@ -83,6 +83,7 @@ impl Service for DurableType {
         context.spawn(async move {
             futures::join!(
                 host.keep_settling(),
+                host.keep_absence(),
                 host.keep_expiring(),
                 host.keep_announcing(),
                 host.keep_polling(),

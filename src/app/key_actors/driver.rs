@@ -125,7 +125,7 @@ impl Driver {
             if self.entry(|entry| entry.callers.is_empty()) { &self.host.claims } else { &self.host.urgent_claims };
         let permit = claims.acquire().await;
         let group = self.host.group();
-        let is_blind = self.shared().lifecycle.awaits_gossip(&group.view);
+        let is_blind = self.shared().lifecycle.awaits_gossip(&group.view) || self.host.may_be_skipped(&group);
         let legacy_vote = self.host.claim_from_legacy(&group, &self.key).await;
         let rivals: Vec<&Participant> = group.rivals().collect();
         let number = self.host.claimed.fetch_add(1, Relaxed) + 1;
@@ -156,6 +156,7 @@ impl Driver {
         self.merge(&mut grant).await;
         for (rival, vote) in rivals.iter().zip(&votes) {
             if let Vote::Parked(theirs) = vote {
+                self.host.note_takeover(rival);
                 self.release(rival, theirs.fence).await;
             }
         }
@@ -210,7 +211,7 @@ impl Driver {
             // Its claim and release are on their way.
             let _ = timeout(self.shared().context.config.profile.gossip_interval, self.changed.notified()).await;
         } else {
-            self.host.handed_off.notify_one();
+            self.host.note_handoff();
             let released = self.entry(|entry| entry.slot.release(handoff.fence));
             self.host.discard(&self.key, released.filter(|_| verdict == Verdict::Superseded), SUPERSEDED);
         }

@@ -6,6 +6,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
@@ -21,7 +22,7 @@ use crate::{
     },
     core::membership::MemberState,
     core::services::{
-        Group, Silences,
+        Group, Participant, Silences,
         handoff::{Handoff, Place, Slot, Vote},
     },
     key::{Key, NodeName},
@@ -50,6 +51,10 @@ pub(super) struct Host {
     pub(super) urgent_claims: Semaphore,
     /// How many claims this node has made.
     pub(super) claimed: AtomicU64,
+    /// How many states other nodes have taken.
+    pub(super) taken: AtomicU64,
+    /// How long a silent host is waited for.
+    pub(super) grace: Duration,
     /// Notified when another node has taken a state.
     pub(super) handed_off: Notify,
     /// Cancelled when a departing node gives up its handoffs.
@@ -108,6 +113,8 @@ impl Host {
             meter: Meter::new(home.shared.clone()),
             urgent_claims: Semaphore::new(CONCURRENT_MOVES),
             claimed: AtomicU64::new(0),
+            taken: AtomicU64::new(0),
+            grace,
             handed_off: Notify::new(),
             overdue: CancellationToken::new(),
             home,
@@ -153,6 +160,19 @@ impl Host {
         silences
     }
 
+    /// Records that another node has taken a state.
+    pub(super) fn note_handoff(&self) {
+        self.taken.fetch_add(1, Ordering::Relaxed);
+        self.handed_off.notify_one();
+    }
+
+    /// Records that this node has taken a state from `host`.
+    pub(super) fn note_takeover(&self, host: &Participant) {
+        if self.has_state {
+            self.silences().note_takeover(host);
+        }
+    }
+
     pub(super) fn report_death(&self, node: &NodeName) {
         warn!(actor = self.protocol.name(), %node, "a host has died; the state of its actors is lost, unless it returns");
         self.meter.record_dead_host(node);
@@ -187,6 +207,10 @@ impl Host {
             return Place::At(node, self.protocol.version());
         }
         let group = self.group();
+        // Neither a claim nor an offer could succeed.
+        if self.may_be_skipped(&group) {
+            return Place::Undecided;
+        }
         match group.place(key, self.home.shared.context.services.departing.is_cancelled()) {
             Place::Nowhere if self.awaits_successor(&group) => Place::Undecided,
             place => place,

@@ -22,6 +22,7 @@
 //! | `service` | registers an actor type, and handles its messages |
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
 //! | `mover` | moves the actors that belong elsewhere, some at a time |
+//! | `absence` | leaves the group after this node has stepped aside |
 //! | `witness` | passes on the silent hosts when this node stops |
 //! | `hosting` | the application's switch and counters |
 //! | `report` | what operators see |
@@ -30,6 +31,7 @@
 //!
 //! **Requests wait outside an actor's mailbox**, so a move waits for only one of them.
 
+mod absence;
 mod actor;
 mod attempt;
 mod behavior;

@@ -78,6 +78,7 @@ impl Service for ActorType {
         context.services.add_reporter(host.protocol.service_id(), Arc::downgrade(&host));
         context.spawn(host.clone().keep_moving());
         context.spawn(host.clone().limit_departure());
+        context.spawn(host.clone().keep_absence());
         if host.has_state {
             context.spawn(host.clone().watch_hosts());
             context.spawn(context.services.holders.track_future(host.clone().testify_on_departure()));
@@ -131,6 +132,7 @@ impl Host {
                 Some(instance) => drop(caller.send(Ok(Some(instance.clone())))),
                 None if self.overdue.is_cancelled() => drop(caller),
                 None => {
+                    self.return_if_needed();
                     entry.callers.retain(|caller| !caller.is_closed());
                     if entry.callers.is_empty() {
                         entry.changed.notify_one();
@@ -174,6 +176,7 @@ impl Host {
 
     async fn on_offer(self: Arc<Self>, key: Key, offer: Offer) -> Verdict {
         self.with_entry(&key, |entry| {
+            self.return_if_needed();
             entry.changed.notify_one();
             entry
                 .slot
@@ -184,7 +187,7 @@ impl Host {
     async fn on_release(self: Arc<Self>, key: Key, release: Release) {
         if let Some(entry) = self.entries().get_mut(&key) {
             entry.slot.release(release.fence);
-            self.handed_off.notify_one();
+            self.note_handoff();
             entry.changed.notify_one();
         }
     }

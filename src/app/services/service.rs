@@ -7,7 +7,10 @@ use ractor::ActorCell;
 
 use super::deadlock;
 use crate::{
-    core::{membership::ServiceId, services::Group},
+    core::{
+        membership::{Absence, ServiceId},
+        services::Group,
+    },
     provider::Handlers,
     runtime::Shared,
 };
@@ -38,6 +41,28 @@ pub(crate) struct Home {
 }
 
 impl Home {
+    /// Begins or ends this node's absence from the group of `service`.
+    pub(crate) fn announce_absence(&self, service: &ServiceId, absence: Option<Absence>) {
+        if self.shared.context.services.absences().set_absence(service, absence) {
+            self.shared.ports.membership.load_changed();
+        }
+    }
+
+    /// Calls `review` in each round while this node is aside, with a new state for each such time. It never returns.
+    pub(crate) async fn while_aside<T: Default>(&self, review: impl Fn(&mut T)) {
+        let views = &self.shared.lookup.view;
+        let interval = self.shared.context.config.profile.gossip_interval;
+        loop {
+            views.wait_for(|view| view.is_aside()).await;
+            let mut changes = views.subscribe();
+            let mut state = T::default();
+            while views.load().is_aside() {
+                review(&mut state);
+                let _ = tokio::time::timeout(interval, changes.changed()).await;
+            }
+        }
+    }
+
     /// Waits until the others can know that this node stops. Returns false if they cannot, because etcd is unreachable.
     pub(crate) async fn is_departure_announced(&self) -> bool {
         let announced = self.shared.lookup.view.wait_for(|view| !view.is_staying(view.me()));

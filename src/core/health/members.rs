@@ -15,6 +15,7 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
     let mut findings = Vec::new();
     for member in view.members().filter(|member| !member.observer) {
         let mut about = About { name: &member.name, findings: &mut findings };
+        about.stalls(member);
         about.state(member);
         if has_departed(member) {
             continue;
@@ -27,9 +28,10 @@ pub(super) fn diagnose(view: &View, responses: &Responses, is_repairing: bool) -
         }
         match responses.get(&member.name) {
             Some(Response::Report(report)) => {
-                about.process(report);
+                about.process(view, report);
                 about.data(report, is_repairing);
             }
+            Some(Response::Failed(_)) if member.is_stalling() => {}
             Some(Response::Failed(error)) => {
                 let advice = "check that it runs, and that the network passes UDP in both directions";
                 let severity = if member.is_disposable() { Severity::Warning } else { Severity::Error };
@@ -64,9 +66,22 @@ impl About<'_> {
         self.findings.push(Finding { severity, kind, node, message, advice });
     }
 
+    fn stalls(&mut self, member: &Member) {
+        let advice = "give it more CPU time or memory, or find the code that blocks its runtime's threads";
+        let (severity, predicate) = match (member.state, member.is_stalling(), member.is_aside()) {
+            (MemberState::Dead, true, _) => (Severity::Note, "kept stalling before it fell silent"),
+            (MemberState::Dead | MemberState::Left | MemberState::Away, ..) | (_, false, false) => return,
+            (_, true, true) => (Severity::Warning, "keeps stalling, and leaves its actors and caches to the others"),
+            (_, true, false) => (Severity::Warning, "keeps stalling, which delays the calls to its actors and caches"),
+            (_, false, true) => (Severity::Note, "has stalled, and takes its actors back after a quiet period"),
+        };
+        self.add(severity, "stalling", predicate, advice);
+    }
+
     fn state(&mut self, member: &Member) {
         let restart = "restart it, or remove it if it will not return (members --remove NAME)";
         match (member.state, &member.degraded) {
+            (MemberState::Dead, _) if member.is_disposable() && member.is_stalling() => {}
             (MemberState::Dead, _) if member.is_disposable() => {
                 let advice = "it is disposable, and will be unlisted; if it runs, allow UDP to and from it";
                 self.add(Severity::Note, "disposable_dead", "has crashed or is cut off", advice);
@@ -89,15 +104,18 @@ impl About<'_> {
         }
     }
 
-    fn process(&mut self, report: &Report) {
+    fn process(&mut self, view: &View, report: &Report) {
         if let Some(trouble) = &report.trouble {
             self.add(Severity::Error, "trouble", &format!("reports: {trouble}"), "see its log for the cause");
         }
         if report.is_scanning {
             self.add(Severity::Pending, "scanning", "is scanning its disk", "wait for the scan to finish");
         }
-        if !report.unreachable.is_empty() {
-            let names: Vec<&str> = report.unreachable.iter().map(NodeName::as_str).collect();
+        // A stall at either end breaks a connection too.
+        let is_stalling = |name: &NodeName| view.member(name).is_some_and(Member::is_stalling);
+        let names: Vec<&str> =
+            report.unreachable.iter().filter(|name| !is_stalling(name)).map(NodeName::as_str).collect();
+        if !names.is_empty() && !is_stalling(self.name) {
             let advice = "allow UDP between these nodes in both directions, and check their --advertise";
             self.add(Severity::Warning, "link", &format!("cannot reach {}", names.join(", ")), advice);
         }
@@ -131,5 +149,25 @@ impl About<'_> {
                 "check its disk (kernel log, smartctl); damaged copies are replaced from a replica or the origin";
             self.add(error_if(*count > 0), "damaged", &predicate, advice);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalls_are_named_in_place_of_the_network() {
+        let kinds = |state, announced| {
+            let view = View::example(&[(MemberState::Serving, ""), (state, announced)]);
+            let slow = NodeName::new("n1").unwrap();
+            let report = Report { unreachable: vec![slow.clone()], ..Report::default() };
+            let own = (view.me().clone(), Response::Report(report.into()));
+            let responses = [own, (slow, Response::Failed("timed out".to_owned()))].into();
+            Vec::from_iter(diagnose(&view, &responses, false).iter().map(|finding| finding.kind))
+        };
+        assert_eq!(kinds(MemberState::Serving, "disposable,stalls:1"), ["link", "unresponsive"]);
+        assert_eq!(kinds(MemberState::Serving, "disposable,stalls:2"), ["stalling"]);
+        assert_eq!(kinds(MemberState::Dead, "disposable,stalls:3,aside"), ["stalling"]);
     }
 }

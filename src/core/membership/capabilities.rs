@@ -34,7 +34,7 @@ impl Capability<'static> {
     pub(crate) const EARLY_LISTINGS: Self = Self("early");
     /// Relays any request for a repository on behalf of a member that has found no disk space for it.
     pub(crate) const RELAYS: Self = Self("relays");
-    /// Its application has taken it out of hosting. This changes while the node runs.
+    /// Its application has taken it out of hosting, or it is aside. This changes while the node runs.
     pub(crate) const NO_ACTORS: Self = Self("no-actors");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
     pub(crate) const NO_DATA: Self = Self("no-data");
@@ -53,6 +53,12 @@ impl Capability<'static> {
     pub(crate) const STORES: Self = Self("stores");
     /// Delivers the messages and timers of durable actors, and knows idempotency keys. Only a node with services announces it.
     pub(crate) const MESSAGES: Self = Self("messages");
+    /// Understands the two that follow, and leaves an [absent](super::Absences) member out of its groups.
+    pub(crate) const ABSENCES: Self = Self("absences");
+    /// See [`Member::is_aside`](super::Member::is_aside). This changes while the node runs.
+    pub(crate) const ASIDE: Self = Self("aside");
+    /// Announces [`Capability::NO_ACTORS`] only because it is aside.
+    pub(crate) const WOULD_HOST: Self = Self("would-host");
 
     /// Those of release 0.3.0, which announces them as one bit.
     pub(super) const V0_3: &[Self] = &[Self::BLOCKS, Self::RECORDS, Self::LOOP_CHECKS];
@@ -99,5 +105,10 @@ impl Capabilities {
 
     pub(crate) fn has(&self, capability: Capability<'_>) -> bool {
         self.0.split(',').any(|name| name == capability.0)
+    }
+
+    /// Returns the number in the capability that starts with `prefix`.
+    pub(super) fn number(&self, prefix: &str) -> Option<u64> {
+        self.0.split(',').find_map(|name| name.strip_prefix(prefix)?.parse().ok())
     }
 }

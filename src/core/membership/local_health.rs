@@ -15,6 +15,10 @@ const GRACE_PER_LAG: u32 = 8;
 const RECOVERY_DIVISOR: u32 = 4;
 /// The longest grace period. It must end while gossip still carries the suspected member.
 pub(super) const GRACE_ROUNDS_MAX: u32 = 32;
+/// A gap between two rounds counts as a stall from this many intervals on. That is the length of a cache's lease.
+const STALL_ROUNDS: u32 = 4;
+/// Nodes that share a machine have shorter rounds, but are delayed no less.
+const STALL_MIN: Duration = Duration::from_millis(800);
 /// Requests for each round when throttling begins, and the least that a node always starts.
 const QUOTA_FIRST: usize = 256;
 const QUOTA_MIN: usize = 32;
@@ -48,6 +52,11 @@ impl LocalHealth {
         self.grace = self.grace(now).saturating_sub(self.interval / RECOVERY_DIVISOR);
         self.next_round = now + self.interval;
         self.missed_last_round = missed_round;
+    }
+
+    /// Returns whether a round that starts `now` ends a stall.
+    pub(crate) fn has_stalled(&self, now: Duration) -> bool {
+        now + self.interval >= self.next_round + STALL_MIN.max(self.interval * STALL_ROUNDS)
     }
 
     /// Returns this node's grace period. A round that is overdue counts before it starts.
@@ -106,6 +115,11 @@ mod tests {
         assert_eq!(health.grace(Duration::from_secs(5)), INTERVAL * GRACE_ROUNDS_MAX);
         run(&mut health, &[5000]);
         assert_eq!(health.quota(), None);
+    }
+
+    #[test]
+    fn a_late_round_is_no_stall() {
+        assert_eq!([799, 800].map(|ms| healthy().has_stalled(Duration::from_millis(ms))), [false, true]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! `mass_failure` pauses repairs after large losses, and `seeds` and `newcomer` decide when a node has joined. `clocks`, `settings`
 //! and `serves` detect members with clock skew, different settings or a different kind of data. `load` and
 //! `origin_problem` are reports for operators. `local_health` and `suspicions` keep slow members from counting as dead.
+//! `stalls` and `absences` take one that keeps stalling out of its actor types and caches.
 //!
 //! - **Gossip carries only live members**, because chitchat panics if its identities exceed a datagram. The roster
 //!   remembers the dead for a week, since they may return with forgotten keys. Occasional gossip to them heals
@@ -34,6 +35,7 @@
 //! - **Provider kinds and clocks are gossiped**, which needs no change to the hello. Kinds are by prefix, to allow
 //!   rolling changes.
 
+mod absences;
 pub(crate) mod address;
 mod capabilities;
 pub(crate) mod clocks;
@@ -54,11 +56,13 @@ mod seeds;
 mod serves;
 mod services;
 mod settings;
+mod stalls;
 mod store_report;
 mod suspicions;
 mod view;
 
 pub(crate) use self::{
+    absences::{Absence, Absences},
     capabilities::Capability,
     clocks::{ANNOUNCE_INTERVAL, Clocks},
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
@@ -76,6 +80,7 @@ pub(crate) use self::{
     serves::Serves,
     services::{ServiceId, Services},
     settings::{SharedSettings, is_origin_setting},
+    stalls::{Stalls, Substitute},
     store_report::{StoreRank, StoreReport},
     suspicions::{Detection, Suspicions, detection_time_max, heartbeat_interval_max},
 };

@@ -51,6 +51,7 @@ impl Services {
             (Capability::WITHDRAWALS, has_current_services),
             (Capability::STORES, has_current_services),
             (Capability::MESSAGES, has_current_services),
+            (Capability::ABSENCES, !self.is_previous_release),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());
         self.ids.iter().map(ServiceId::to_string).chain(set)
@@ -60,8 +61,7 @@ impl Services {
 impl Member {
     /// Returns the number in its [`ServiceId::idle_capability`], if it announces one.
     pub(crate) fn idle_after(&self, service: &ServiceId) -> Option<u64> {
-        let prefix = service.idle_capability("");
-        self.capabilities.0.split(',').find_map(|capability| capability.strip_prefix(&prefix)?.parse().ok())
+        self.capabilities.number(&service.idle_capability(""))
     }
 
     /// Lists the names and versions of its services.

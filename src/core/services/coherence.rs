@@ -40,6 +40,8 @@ pub(crate) struct Replay {
 pub(crate) struct Coherence {
     /// The number of invalidations that this member has applied.
     applied: u64,
+    /// The latest one that it has applied alone, until all its peers have that.
+    unshared: Option<Unshared>,
     /// The peers that are alive or may return.
     skips: BTreeMap<Participant, Skips>,
     log: KeyLog,
@@ -55,6 +57,13 @@ pub(crate) struct Coherence {
     epoch: u64,
 }
 
+#[derive(Debug)]
+struct Unshared {
+    number: u64,
+    /// The peers that have it by now.
+    told: BTreeSet<Participant>,
+}
+
 /// The invalidations that have skipped one peer.
 #[derive(Debug)]
 struct Skips {
@@ -68,6 +77,7 @@ impl Coherence {
     pub(crate) fn new(log_bytes_max: usize) -> Self {
         Self {
             applied: 0,
+            unshared: None,
             skips: BTreeMap::new(),
             log: KeyLog::new(log_bytes_max),
             learned: BTreeMap::new(),
@@ -81,6 +91,9 @@ impl Coherence {
     /// Records an invalidation among the peers that were last observed.
     pub(crate) fn apply(&mut self, invalidated: &Invalidated) {
         self.applied += 1;
+        if self.peers.is_empty() {
+            self.unshared = Some(Unshared { number: self.applied, told: BTreeSet::new() });
+        }
         let mut has_skipped = false;
         for (peer, skips) in &mut self.skips {
             if !self.peers.contains(peer) {
@@ -98,6 +111,19 @@ impl Coherence {
     /// Returns the number of the last invalidation that skipped `peer`, or 0.
     pub(crate) fn missed_by(&self, peer: &Participant) -> u64 {
         self.skips.get(peer).map_or(self.applied, Skips::last)
+    }
+
+    /// Records that `peer` has caught up to the number `missed`.
+    pub(crate) fn told(&mut self, peer: &Participant, missed: u64) {
+        if let Some(unshared) = self.unshared.as_mut().filter(|unshared| missed >= unshared.number) {
+            unshared.told.insert(peer.clone());
+        }
+        self.unshared.take_if(|unshared| !self.peers.is_empty() && unshared.told.is_superset(&self.peers));
+    }
+
+    /// Returns whether some peer may lack an invalidation that only this member has applied.
+    pub(crate) fn has_unshared(&self) -> bool {
+        self.unshared.is_some()
     }
 
     /// Returns what `peer` has to drop, if it is up to date up to the number `learned`.

@@ -1,13 +1,16 @@
 //! The live members that run a service, according to one view.
 
-use std::{hash::Hasher, sync::Arc};
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, hash::Hasher, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::{handoff::Place, stores::Stores};
 use crate::{
-    core::membership::{Capability, Member, MemberState, ServiceId, View},
+    core::membership::{Absence, Capability, Member, MemberState, ServiceId, View},
     key::{Key, NodeName},
 };
 
@@ -23,6 +26,10 @@ impl Participant {
     fn of(member: &Member, version: u16) -> Self {
         Self { node: member.name.clone(), incarnation: member.incarnation, version }
     }
+
+    pub(crate) fn fingerprint(&self) -> u64 {
+        hasher_of(std::slice::from_ref(self)).finish()
+    }
 }
 
 /// The participants in all versions of a service, as one version sees them.
@@ -31,10 +38,14 @@ pub(crate) struct Group {
     pub(crate) view: Arc<View>,
     /// Sorted. Includes this node, and members that are joining or leaving.
     pub(crate) participants: Vec<Participant>,
+    /// Those that have stepped aside, and are left out because a substitute stays. This node may be one of them.
+    pub(crate) absent: BTreeMap<Participant, Absence>,
     /// The live members of release 0.3.0 or earlier, which do not announce their services.
     pub(crate) legacy: Vec<NodeName>,
     /// Equal on two nodes if they see the same participants.
     pub(crate) digest: u64,
+    /// The digest of a node that knows no absences, such as an observer of release 0.6.0.
+    pub(crate) digest_of_all: u64,
     /// Equal on two nodes if they also see the same hosts.
     pub(crate) placement: u64,
     /// Empty unless the service is a durable actor type.
@@ -45,6 +56,7 @@ pub(crate) struct Group {
     pub(crate) host_without_messages: Option<NodeName>,
     /// The members that are out of hosting. It is empty if that would leave no host, or if a member would not respect it.
     excused: Vec<NodeName>,
+    respects_absences: bool,
     version: u16,
 }
 
@@ -52,6 +64,8 @@ pub(crate) struct Group {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fitness {
     Fit,
+    /// It keeps stalling.
+    Aside,
     /// Its application has taken it out of hosting.
     Out,
     Failing,
@@ -68,12 +82,6 @@ impl Group {
             participants.extend(versions.map(|(_, version)| Participant::of(member, version)));
             legacy.extend(member.is_legacy_host().then(|| member.name.clone()));
         }
-        let mut digest = SipHasher13::new();
-        for Participant { node, incarnation, version } in &participants {
-            digest.write(node.as_str().as_bytes());
-            digest.write(&incarnation.to_be_bytes());
-            digest.write(&version.to_be_bytes());
-        }
         let actor = id.name.strip_prefix("actor/");
         let reports = view.alive().filter_map(|member| {
             let (_, report) = member.stores().find(|(name, _)| Some(*name) == actor)?;
@@ -85,10 +93,13 @@ impl Group {
         let mut nodes = participants.iter().map(|it| &it.node).chain(&legacy);
         let host_without_messages = nodes.find(|node| !view.supports(node, Capability::MESSAGES)).cloned();
         let mut group = Self {
+            respects_absences: view.respects_absences(),
+            digest_of_all: hasher_of(&participants).finish(),
             view,
             participants,
+            absent: BTreeMap::new(),
             legacy,
-            digest: digest.finish(),
+            digest: 0,
             placement: 0,
             stores,
             respects_stores,
@@ -97,6 +108,11 @@ impl Group {
             version: id.version,
         };
         group.excused = group.excuse();
+        group.absent =
+            group.participants.iter().filter_map(|it| Some((it.clone(), group.absence(it, &id.name)?))).collect();
+        group.participants.retain(|participant| !group.absent.contains_key(participant));
+        let mut digest = group.hasher();
+        group.digest = digest.finish();
         for host in group.all_hosts() {
             digest.write(host.name.as_str().as_bytes());
             digest.write(&host.weight.to_be_bytes());
@@ -105,8 +121,63 @@ impl Group {
         group
     }
 
-    /// Lists the participants that do not host. One with another store never does. One whose store fails, or that its application has
-    /// taken out, does only if no better one stays.
+    fn hasher(&self) -> SipHasher13 {
+        let mut hasher = hasher_of(&self.participants);
+        for participant in self.participants.iter().filter(|_| self.respects_absences) {
+            let returns = self.view.member(&participant.node).map_or(0, Member::returns);
+            if returns > 0 {
+                hasher.write(participant.node.as_str().as_bytes());
+                hasher.write(&returns.to_be_bytes());
+            }
+        }
+        hasher
+    }
+
+    /// Returns the absence that `participant` announces, if another one can do its work. All versions get the same result.
+    fn absence(&self, participant: &Participant, name: &str) -> Option<Absence> {
+        let Participant { node, version, .. } = participant;
+        if !self.is_aside(node) {
+            return None;
+        }
+        let service = ServiceId { name: name.to_owned(), version: *version };
+        let is_better = |other: &NodeName| match name.starts_with("actor/") {
+            true => self.fitness(other) < self.fitness(node),
+            false => !self.is_aside(other),
+        };
+        let mut others = self.participants.iter().filter(|it| it.version == *version && self.is_candidate(&it.node));
+        let absence = self.view.member(node)?.absence(&service)?;
+        let is_witnessed = match absence {
+            Absence::Clean => true,
+            Absence::Paused { witness } => self.participants.iter().any(|other| other.fingerprint() == witness),
+        };
+        (is_witnessed && others.any(|other| is_better(&other.node))).then_some(absence)
+    }
+
+    fn is_aside(&self, node: &NodeName) -> bool {
+        self.respects_absences && self.view.supports(node, Capability::ASIDE)
+    }
+
+    /// Returns this node's participant, if it is left out.
+    pub(crate) fn absent_self(&self) -> Option<&Participant> {
+        self.absent.keys().find(|absent| absent.node == *self.view.me() && absent.version == self.version)
+    }
+
+    /// Returns whether `node` is aside and hosts nothing, but may still have actors from before.
+    pub(crate) fn is_handing_over(&self, node: &NodeName) -> bool {
+        if !self.excused.contains(node) {
+            return false;
+        }
+        let is_clean = self.absent.iter().any(|(absent, absence)| absent.node == *node && *absence == Absence::Clean);
+        self.is_aside(node) && !is_clean
+    }
+
+    /// Returns whether this node is aside, and the others host in its place.
+    pub(crate) fn is_relieved(&self) -> bool {
+        self.is_aside(self.view.me()) && self.excused.contains(self.view.me())
+    }
+
+    /// Lists the participants that do not host. One with another store never does. One whose store fails, that its application has
+    /// taken out, or that is aside, does only if no better one stays.
     fn excuse(&self) -> Vec<NodeName> {
         let nodes = || self.participants.iter().map(|participant| &participant.node);
         if !self.legacy.is_empty() || !nodes().all(|node| self.view.supports(node, Capability::HOSTING)) {
@@ -124,11 +195,13 @@ impl Group {
     }
 
     fn fitness(&self, node: &NodeName) -> Fitness {
-        let is_out = self.view.supports(node, Capability::NO_ACTORS);
+        let would_host = self.respects_absences && self.view.supports(node, Capability::WOULD_HOST);
+        let is_out = self.view.supports(node, Capability::NO_ACTORS) && !would_host;
         if self.respects_stores && self.stores.differs(node) {
             return Fitness::OtherStore;
         }
         match (self.respects_stores && self.stores.is_failing(node), is_out) {
+            (false, false) if would_host => Fitness::Aside,
             (false, false) => Fitness::Fit,
             (false, true) => Fitness::Out,
             (true, false) => Fitness::Failing,
@@ -138,7 +211,12 @@ impl Group {
 
     /// Returns whether another node takes the actors if this one's store fails.
     pub(crate) fn has_other_working_store(&self) -> bool {
-        let mut others = self.participants.iter().map(|it| &it.node).filter(|node| *node != self.view.me());
+        let mut others = self
+            .participants
+            .iter()
+            .chain(self.absent.keys())
+            .map(|it| &it.node)
+            .filter(|node| *node != self.view.me());
         self.respects_stores && others.any(|node| self.is_candidate(node) && self.fitness(node) < Fitness::Failing)
     }
 
@@ -223,4 +301,14 @@ impl Group {
     fn serving(&self, key: &Key) -> impl Iterator<Item = &NodeName> {
         self.view.ring().walk(key).filter(|node| self.is(node, MemberState::Serving))
     }
+}
+
+fn hasher_of(participants: &[Participant]) -> SipHasher13 {
+    let mut hasher = SipHasher13::new();
+    for Participant { node, incarnation, version } in participants {
+        hasher.write(node.as_str().as_bytes());
+        hasher.write(&incarnation.to_be_bytes());
+        hasher.write(&version.to_be_bytes());
+    }
+    hasher
 }

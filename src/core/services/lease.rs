@@ -6,6 +6,9 @@
 //! **A member that has stalled distrusts its own view.** If it has lost all its peers since a gap, it has probably just been too slow to
 //! hear them. It is then *in doubt*: it has no lease, and completes no invalidation.
 //!
+//! **A member that has stepped aside is absent**, unless it has applied invalidations that the others lack. It then reads as an observer does.
+//! It returns without values, because all members that knew what it has missed may have been replaced.
+//!
 //! With etcd, a member whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
 //! confirm its group. Each confirmation is a promise to count no invalidation without it for a short time.
 
@@ -52,6 +55,10 @@ pub(crate) struct Standing {
     resumed: Duration,
     /// The peers from before the recent gaps. It is empty once this member has met any peer since.
     unmet: BTreeSet<Participant>,
+    /// Whether the peers may be invalidating without this member, although it is alive.
+    is_skipped: bool,
+    /// Whether it has returned from that, and still has its values.
+    has_outdated_values: bool,
     /// Whether this member's record in etcd may have expired.
     is_unregistered: bool,
     /// The digest of the group that all peers have confirmed meanwhile, and the end of their promises.
@@ -71,6 +78,8 @@ impl Standing {
             without_lease_since: None,
             resumed: now,
             unmet: BTreeSet::new(),
+            is_skipped: false,
+            has_outdated_values: false,
             is_unregistered: false,
             confirmed: None,
             promises: BTreeMap::new(),
@@ -94,6 +103,7 @@ impl Standing {
         self.coherence.observe(group.peers().cloned().collect(), may_return);
         // With etcd, a member's view does not depend on its own speed.
         self.unmet.retain(|peer| registered_until.is_none() && may_be_running(peer, group));
+        self.notice_absence(group);
         let until = self.lease_end(now, group, registered_until);
         if now < until && self.is_up_to_date(group) {
             self.without_lease_since = None;
@@ -107,7 +117,7 @@ impl Standing {
     pub(crate) fn access(&self, group: &Group) -> Access {
         match self.without_lease_since {
             None => Access::Granted,
-            Some(_) if group.on(group.view.me()).is_none() => Access::Bypass,
+            Some(_) if self.is_skipped || group.on(group.view.me()).is_none() => Access::Bypass,
             Some(since) if self.checked >= since + self.wait_max => Access::Bypass,
             Some(_) => Access::Wait,
         }
@@ -116,6 +126,16 @@ impl Standing {
     /// Returns whether this member has lost all its peers since a recent gap, as of the last renewal.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.coherence.peers().is_empty() && !self.unmet.is_empty()
+    }
+
+    /// Returns whether this member announces its absence from `group`.
+    pub(crate) fn is_absent(&self, group: &Group) -> bool {
+        group.view.is_aside() && !self.coherence.has_unshared()
+    }
+
+    /// Returns true once after each return from an absence. The values have to be dropped before the lease is used.
+    pub(crate) fn take_outdated_values(&mut self) -> bool {
+        std::mem::take(&mut self.has_outdated_values)
     }
 
     /// Records the end of a comparison that began in `epoch`.
@@ -167,6 +187,16 @@ impl Standing {
         self.is_unregistered = is_unregistered;
     }
 
+    fn notice_absence(&mut self, group: &Group) {
+        let is_left_out = group.absent_self().is_some();
+        let is_skipped = is_left_out || (self.is_absent(group) && !self.coherence.peers().is_empty());
+        if self.is_skipped && !is_skipped {
+            self.coherence.paused();
+            self.has_outdated_values = true;
+        }
+        self.is_skipped = is_skipped;
+    }
+
     fn lease_end(&self, now: Duration, group: &Group, registered_until: Option<Duration>) -> Duration {
         let until = now + self.length;
         let Some(registered_until) = registered_until else { return until };
@@ -178,7 +208,7 @@ impl Standing {
 
     fn is_up_to_date(&self, group: &Group) -> bool {
         let me = group.view.me();
-        let takes_part = group.on(me).is_some() && !group.is(me, MemberState::Joining);
+        let takes_part = !self.is_skipped && group.on(me).is_some() && !group.is(me, MemberState::Joining);
         let (unverified, _) = self.coherence.unverified();
         // A joining member has not completed any invalidation without the others.
         let is_verified = unverified.iter().all(|peer| group.is(&peer.node, MemberState::Joining));

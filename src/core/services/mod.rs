@@ -5,6 +5,7 @@
 //! | `group` | which members run a service, and which of them is responsible for a key |
 //! | `handoff` | when an actor may start, and with which state |
 //! | `silence` | how long it waits for a host that may only be paused |
+//! | `retreat` | when a host that has stepped aside leaves its group |
 //! | `commits` | when a durable actor saves and replies |
 //! | `change`, `message_tables` | what a save writes, and what a store makes of it |
 //! | `deliveries` | which of their messages are delivered next |
@@ -31,6 +32,7 @@ pub(crate) mod message_tables;
 pub(crate) mod reach;
 mod reload;
 pub(crate) mod report;
+mod retreat;
 mod rivalry;
 mod silence;
 pub(crate) mod statistics;
@@ -44,6 +46,7 @@ pub(crate) use self::{
     idle::IdleTable,
     lease::{Access, Standing},
     reload::{Reload, ReloadStep},
+    retreat::{Handover, Retreat},
     rivalry::Rivalry,
     silence::{Silences, Testimony},
     stores::{Rejection, StoreHealth, Stores},

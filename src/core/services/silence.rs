@@ -1,5 +1,8 @@
 //! Tracks the hosts of an actor type that have fallen silent (pure). Such a host may only be paused, and return with its state.
 //!
+//! A host that has stepped aside may hold its former keys for as long as it hands over. Their callers wait meanwhile, so its grace period
+//! counts from the last state that it has handed over. One that declares itself paused is silent too.
+//!
 //! Only the nodes that saw a host alive notice its silence. One that stops within the grace period passes its [`Testimony`] on.
 
 use std::{
@@ -16,7 +19,7 @@ use super::{
 };
 use crate::{
     core::{
-        membership::{MemberState, ServiceId},
+        membership::{Absence, MemberState, ServiceId},
         placement::Ring,
     },
     key::{Key, NodeName},
@@ -37,6 +40,8 @@ pub(crate) struct Silences {
     /// The number of each host's latest claim.
     claims: BTreeMap<Participant, u64>,
     silent: BTreeMap<Participant, Silence>,
+    /// The end of the grace period of each host that is handing over.
+    handovers: BTreeMap<Participant, Duration>,
 }
 
 struct Silence {
@@ -80,7 +85,15 @@ pub(crate) struct Testimony {
 
 impl Silences {
     pub(crate) fn new(service: String, grace: Duration, current: Arc<Group>) -> Self {
-        Self { service, grace, current, earlier: Vec::new(), claims: BTreeMap::new(), silent: BTreeMap::new() }
+        Self {
+            service,
+            grace,
+            current,
+            earlier: Vec::new(),
+            claims: BTreeMap::new(),
+            silent: BTreeMap::new(),
+            handovers: BTreeMap::new(),
+        }
     }
 
     /// Records a claim. It arrives before the gossip that says that its sender has actors.
@@ -89,20 +102,31 @@ impl Silences {
         *latest = number.max(*latest);
     }
 
+    /// Records that `host` has handed over a state.
+    pub(crate) fn note_takeover(&mut self, host: &Participant) {
+        self.handovers.remove(host);
+    }
+
     /// Takes in the current group. Returns the hosts whose state counts as lost from now on.
     pub(crate) fn observe(&mut self, now: Duration, group: &Arc<Group>) -> Vec<NodeName> {
-        self.earlier.retain(|(replaced, _)| now < *replaced + MOVE_MAX);
+        let is_handing_over =
+            |earlier: &Group| earlier.all_hosts().any(|host| self.current.is_handing_over(&host.name));
+        self.earlier.retain(|(replaced, earlier)| now < *replaced + MOVE_MAX || is_handing_over(earlier));
         if !Arc::ptr_eq(group, &self.current) {
             self.change_group(now, group);
         }
         let mut lost = Vec::new();
         for (host, mut silence) in std::mem::take(&mut self.silent) {
             let same_start = group.view.member(&host.node).filter(|member| member.incarnation == host.incarnation);
-            if same_start.is_some_and(|member| member.state.is_alive()) {
+            let is_paused = matches!(group.absent.get(&host), Some(Absence::Paused { .. }));
+            if same_start.is_some_and(|member| member.state.is_alive()) && !is_paused {
+                self.handovers.insert(host, silence.awaited_until);
+                self.recall(now, silence);
                 continue;
             }
             let is_unlisted = group.view.member(&host.node).is_none();
-            let may_return = is_unlisted || same_start.is_some_and(|member| member.state == MemberState::Dead);
+            let may_return =
+                is_unlisted || is_paused || same_start.is_some_and(|member| member.state == MemberState::Dead);
             let is_awaited = may_return && now < silence.awaited_until;
             if !is_awaited && !std::mem::replace(&mut silence.is_reported, true) {
                 lost.push(host.node.clone());
@@ -110,6 +134,10 @@ impl Silences {
             if is_awaited || (may_return && now.saturating_sub(silence.awaited_until) < SILENCE_MAX) {
                 self.silent.insert(host, silence);
             }
+        }
+        self.handovers.retain(|host, _| group.is_handing_over(&host.node) && group.participants.contains(host));
+        for host in group.rivals().filter(|host| group.is_handing_over(&host.node)) {
+            self.handovers.entry(host.clone()).or_insert(now + self.grace);
         }
         lost
     }
@@ -154,6 +182,18 @@ impl Silences {
         }
     }
 
+    /// Keeps the placements of a host that has returned. It may fall silent again before its keys have moved.
+    fn recall(&mut self, now: Duration, silence: Silence) {
+        for placement in silence.placements {
+            if let Placement::Witnessed(group) = placement
+                && !self.earlier.iter().any(|(_, known)| Arc::ptr_eq(known, &group))
+                && group.all_hosts().any(|host| self.current.is_handing_over(&host.name))
+            {
+                self.earlier.push((now, group));
+            }
+        }
+    }
+
     fn change_group(&mut self, now: Duration, group: &Arc<Group>) {
         let before = std::mem::replace(&mut self.current, group.clone());
         if before.has_same_owners(group) {
@@ -165,11 +205,67 @@ impl Silences {
             let service = ServiceId { name: self.service.clone(), version: host.version };
             let is_idle = before.view.member(&host.node).and_then(|member| member.idle_after(&service)) >= Some(claims);
             let has_restarted = before.is(&host.node, MemberState::Serving) && group.view.is_alive(&host.node);
-            if !is_idle && (has_restarted || group.is(&host.node, MemberState::Dead)) {
-                let placements = self.earlier.iter().map(|(_, group)| Placement::Witnessed(group.clone())).collect();
-                self.silent
-                    .insert(host.clone(), Silence { awaited_until: now + self.grace, placements, is_reported: false });
+            let has_fallen_silent = match group.absent.get(host) {
+                Some(absence) => *absence != Absence::Clean,
+                None => !is_idle && (has_restarted || group.is(&host.node, MemberState::Dead)),
+            };
+            if !has_fallen_silent {
+                continue;
             }
+            let awaited_until = self.handovers.get(host).copied().unwrap_or(now + self.grace);
+            let placements = self.earlier.iter().map(|(_, group)| Placement::Witnessed(group.clone())).collect();
+            self.silent.insert(host.clone(), Silence { awaited_until, placements, is_reported: false });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::membership::{
+        MemberState::{Dead, Serving},
+        View,
+    };
+
+    const ASIDE: &str = "no-actors,aside,would-host";
+
+    fn group(state: MemberState, announced: &str) -> Arc<Group> {
+        let other = format!("absences,actor/a/1,{announced}");
+        let view = View::example(&[(Serving, "absences,actor/a/1"), (state, &other)]);
+        Group::new(view.into(), &ServiceId { name: "actor/a".to_owned(), version: 1 }).into()
+    }
+
+    /// Returns the vote on a key of the other host after each change, and whether a loss is reported then.
+    fn votes<const N: usize>(changes: [(u64, MemberState, &str); N]) -> [(Vote, bool); N] {
+        let first = group(Serving, "");
+        let mut keys = (0..).map(|number| Key::new(format!("{number}")).unwrap());
+        let key = keys.find(|key| first.hosts(key).next() != Some(first.view.me())).unwrap();
+        let mut silences = Silences::new("actor/a".to_owned(), Duration::from_secs(15), first);
+        changes.map(|(second, state, announced)| {
+            let lost = silences.observe(Duration::from_secs(second), &group(state, announced));
+            (silences.vote(&key), !lost.is_empty())
+        })
+    }
+
+    #[test]
+    fn a_host_that_has_handed_over_is_not_missed() {
+        let absent = format!("{ASIDE},absent:actor:a:1:");
+        let votes = votes([(0, Serving, ASIDE), (1, Serving, &absent), (2, Dead, &absent), (60, Dead, &absent)]);
+        assert!(votes.iter().all(|vote| *vote == (Vote::Vacant, false)), "{votes:?}");
+    }
+
+    #[test]
+    fn the_grace_period_of_a_host_that_hands_over_nothing_does_not_start_again() {
+        let [_, first, _, second] =
+            votes([(0, Serving, ASIDE), (10, Dead, ASIDE), (12, Serving, ASIDE), (60, Dead, ASIDE)]);
+        assert_eq!([first, second], [(Vote::Awaited, false), (Vote::GivenUp, true)]);
+    }
+
+    #[test]
+    fn a_paused_host_is_reported_once_however_often_it_returns() {
+        let paused = format!("{ASIDE},paused:actor:a:1:{}", group(Serving, "").participants[0].fingerprint());
+        let [_, rest @ ..] =
+            votes([(0, Serving, ASIDE), (20, Serving, &paused), (25, Dead, &paused), (30, Serving, &paused)]);
+        assert_eq!(rest, [(Vote::GivenUp, true), (Vote::GivenUp, false), (Vote::GivenUp, false)]);
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     core::{
-        membership::{Capability, ServiceId, Services, StoreReport},
+        membership::{Absences, Capability, ServiceId, Services, StoreReport},
         services::{Group, report::AppReport},
     },
     key::Key,
@@ -55,6 +55,7 @@ pub(crate) struct ServiceState {
     pub(crate) actor_groups: Mutex<BTreeMap<(&'static str, u16), Arc<Group>>>,
     /// Limits the requests that queue at other nodes, by actor type and key.
     pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
+    absences: Mutex<Absences>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
     stores: Mutex<BTreeMap<&'static str, StoreReport>>,
     reporters: Mutex<BTreeMap<ServiceId, Weak<dyn Reporter>>>,
@@ -89,6 +90,7 @@ impl Default for ServiceState {
             is_newcomer: AtomicBool::new(false),
             idle_types: Mutex::default(),
             actor_groups: Mutex::default(),
+            absences: Mutex::default(),
             caches: Mutex::default(),
             actor_requests: KeyedWindow::new(QUEUED_REQUESTS_MAX, QUEUED_PER_ACTOR_MAX),
         }
@@ -100,11 +102,16 @@ impl ServiceState {
     pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
         let idle_types = self.idle_types.lock().expect("no panic under this lock").clone();
         let idle = idle_types.into_iter().map(|(service, claims)| service.idle_capability(claims));
-        let excused = (!self.is_hosting.load(Ordering::Relaxed)).then(|| Capability::NO_ACTORS.0.to_owned());
+        let excused = self.absences().capabilities(self.is_hosting.load(Ordering::Relaxed));
         let newcomer = self.is_newcomer.load(Ordering::Acquire).then(|| Capability::NEWCOMER.0.to_owned());
         let stores = if self.announced.is_previous_release { BTreeMap::new() } else { self.stores().clone() };
         let stores = stores.into_iter().map(|(actor, report)| report.capability(actor));
         self.announced.capabilities().chain(idle).chain(excused).chain(newcomer).chain(stores)
+    }
+
+    /// Returns what the node announces about its stalls.
+    pub(crate) fn absences(&self) -> MutexGuard<'_, Absences> {
+        self.absences.lock().expect("no panic under this lock")
     }
 
     /// Returns what the node announces about the store of each durable type.

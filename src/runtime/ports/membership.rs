@@ -11,7 +11,7 @@ use crate::{
 pub(crate) enum Request {
     /// Announce a state of this node.
     Announce(AdvertisedState),
-    /// Whether this node accepts new keys, or which keys are hot here, may have changed.
+    /// Whether this node accepts new keys, which keys are hot here, or where it is absent, may have changed.
     LoadChanged,
     /// Asks which departed members this node remembers.
     TellGone(oneshot::Sender<GoneMembers>),
@@ -30,7 +30,7 @@ impl Mailbox<Request> {
         self.send(Request::Announce(state))
     }
 
-    /// Reports that whether this node accepts new keys, or which keys are hot here, may have changed.
+    /// Reports that whether this node accepts new keys, which keys are hot here, or where it is absent, may have changed.
     pub(crate) fn load_changed(&self) {
         let _ = self.send(Request::LoadChanged);
     }

@@ -3,6 +3,7 @@ use crate::core::membership::{
     MemberState::{Dead, Joining, Left, Serving},
     ServiceId, View,
 };
+use crate::core::services::Invalidated;
 
 const ROUND: Duration = Duration::from_millis(200);
 
@@ -60,9 +61,14 @@ impl Node {
 }
 
 fn group(peers: &[MemberState]) -> Group {
-    let states = [Serving].iter().chain(peers);
-    let view = View::example(&Vec::from_iter(states.map(|state| (*state, "cache/a/1"))));
-    Group::new(view.into(), &ServiceId { name: "cache/a".to_owned(), version: 1 })
+    group_announcing("", peers)
+}
+
+fn group_announcing(own: &str, peers: &[MemberState]) -> Group {
+    let own = format!("absences,cache/a/1,{own}");
+    let mut members = vec![(Serving, own.as_str())];
+    members.extend(peers.iter().map(|state| (*state, "absences,cache/a/1")));
+    Group::new(View::example(&members).into(), &ServiceId { name: "cache/a".to_owned(), version: 1 })
 }
 
 #[test]
@@ -150,4 +156,33 @@ fn late_rounds_earlier_deaths_goodbyes_and_etcd_cause_no_doubt() {
     assert_eq!(after(&[], 2_000, &[], None), Access::Granted);
     assert_eq!(after(&[Serving], 2_000, &[Left], None), Access::Granted);
     assert_eq!(after(&[Serving], 2_000, &[Dead], Some(Duration::MAX)), Access::Granted);
+}
+
+#[test]
+fn a_member_that_steps_aside_serves_nothing_and_returns_without_values() {
+    let mut node = Node::beside(&[Serving]);
+    for announced in ["aside", "aside,absent:cache:a:1:"] {
+        node.group = group_announcing(announced, &[Serving]);
+        assert_eq!(node.compare(), Access::Bypass);
+        assert!(node.standing.is_absent(&node.group) && !node.standing.take_outdated_values());
+    }
+    assert_eq!(node.see(&[Serving]), Access::Wait);
+    assert!(!node.standing.is_absent(&node.group) && node.standing.take_outdated_values());
+    assert_eq!(node.compare(), Access::Granted);
+    assert!(!node.standing.take_outdated_values());
+}
+
+#[test]
+fn a_member_stays_until_all_peers_have_what_it_has_applied_alone() {
+    let mut node = Node::beside(&[Dead, Dead]);
+    node.standing.coherence.apply(&Invalidated::All);
+    node.group = group_announcing("aside", &[Serving, Serving]);
+    node.renew();
+    for peer in node.group.peers() {
+        node.standing.coherence.told(peer, 0);
+        assert!(!node.standing.is_absent(&node.group));
+        let missed = node.standing.coherence.missed_by(peer);
+        node.standing.coherence.told(peer, missed);
+    }
+    assert!(node.standing.is_absent(&node.group));
 }

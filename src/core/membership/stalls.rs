@@ -1,0 +1,158 @@
+//! Decides when a node that keeps stalling steps aside, and when it comes back (pure).
+//!
+//! A stalling member is alive often enough to keep its actors, and each of its returns ends the others' leases. So it leaves its actors
+//! and caches to them, and uses those as an observer does. [`Absences`](super::Absences) is what it announces meanwhile.
+//!
+//! ```text
+//!                 three stalls, beside a punctual member              no such member stays
+//!   taking part  ---------------------------------------->  aside  ------------------------>  needed
+//!        ^                                                    |                                 |
+//!        +------------------- a quiet period -----------------+---------------------------------+
+//! ```
+//!
+//! The cause may be the load itself, such as one hot actor, and then moves to the substitute. A node that is needed again therefore
+//! stays for as long as it stalls. Otherwise the actors would go round for ever.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use super::{
+    capabilities::Capability,
+    view::{Member, MemberState, View},
+};
+use crate::config::Profile;
+
+/// With this many stalls in a series, a member is not punctual. A single one may be a suspension.
+pub(super) const STALLING: u8 = 2;
+/// With this many, it steps aside. By then, equally busy members have announced their own first one.
+const STEPS_ASIDE: u8 = 3;
+/// A series ends after this many rounds without a stall: 10 s in a data centre.
+const SERIES_ROUNDS: u32 = 50;
+/// The first quiet period, in such times. It doubles with each relapse.
+const QUIET_SERIES: u32 = 3;
+const DOUBLINGS_MAX: u32 = 5;
+
+/// Who can do this node's work, according to its view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Substitute {
+    /// A serving member has all its types, and has not stalled recently.
+    Ready,
+    /// One stays that is good enough for a node that is aside already.
+    Staying,
+    /// All members with its types seem dead. A stalling node cannot tell whether they are.
+    Silent,
+    None,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    TakingPart,
+    Aside,
+    Needed,
+}
+
+/// The stalls of this node. Times are on any monotonic clock.
+#[derive(Debug)]
+pub(crate) struct Stalls {
+    series_gap: Duration,
+    /// The stalls of the current series, up to [`STEPS_ASIDE`].
+    count: u8,
+    /// The latest stall, or the moment at which the node was needed.
+    quiet_since: Duration,
+    stage: Stage,
+    /// How often the node has stepped aside since its last long quiet time.
+    episodes: u32,
+}
+
+impl Substitute {
+    pub(crate) fn in_view(view: &View) -> Self {
+        let Some(me) = view.member(view.me()) else { return Self::None };
+        if !view.respects_absences() {
+            return Self::None;
+        }
+        let others = view.members().filter(|member| member.name != me.name && can_replace(member, me));
+        let (alive, gone): (Vec<&Member>, Vec<&Member>) = others.partition(|member| member.state.is_alive());
+        let is_ready = |it: &&Member| it.state == MemberState::Serving && it.stalls() == 0 && !it.is_aside();
+        let stays = |it: &&Member| view.is_staying(&it.name) && !it.is_stalling() && !it.is_aside();
+        // A member of an earlier release may only seem dead.
+        if alive.iter().any(is_ready) && view.all_support(Capability::ABSENCES) {
+            Self::Ready
+        } else if alive.iter().any(stays) {
+            Self::Staying
+        } else if alive.is_empty() && gone.iter().any(|member| member.state == MemberState::Dead) {
+            Self::Silent
+        } else {
+            Self::None
+        }
+    }
+}
+
+fn can_replace(member: &Member, me: &Member) -> bool {
+    member.is_eligible() && me.services().all(|service| member.services().any(|other| other == service))
+}
+
+impl Stalls {
+    pub(crate) fn new(profile: &Profile) -> Self {
+        Self {
+            series_gap: profile.gossip_interval * SERIES_ROUNDS,
+            count: 0,
+            quiet_since: Duration::ZERO,
+            stage: Stage::TakingPart,
+            episodes: 0,
+        }
+    }
+
+    /// Records the start of a round. A punctual node does not call `substitute`.
+    pub(crate) fn start_round(&mut self, now: Duration, has_stalled: bool, substitute: impl FnOnce() -> Substitute) {
+        if has_stalled {
+            self.count = (self.count + 1).min(STEPS_ASIDE);
+            self.quiet_since = now;
+        }
+        let quiet_for = now.saturating_sub(self.quiet_since);
+        if quiet_for >= self.series_gap {
+            self.count = 0;
+        }
+        if quiet_for >= self.quiet_period_after(DOUBLINGS_MAX + 1) {
+            self.episodes = 0;
+        }
+        match self.stage {
+            Stage::Aside | Stage::Needed if quiet_for >= self.quiet_period() => self.stage = Stage::TakingPart,
+            Stage::TakingPart if self.count >= STEPS_ASIDE => self.consider_stepping_aside(substitute()),
+            Stage::Aside => self.consider_returning(now, substitute()),
+            Stage::TakingPart | Stage::Needed => {}
+        }
+    }
+
+    pub(crate) fn count(&self) -> u8 {
+        self.count
+    }
+
+    pub(crate) fn is_aside(&self) -> bool {
+        self.stage == Stage::Aside
+    }
+
+    /// Returns how long the node has to run without a stall to come back.
+    pub(crate) fn quiet_period(&self) -> Duration {
+        self.quiet_period_after(self.episodes.saturating_sub(1).min(DOUBLINGS_MAX))
+    }
+
+    fn consider_stepping_aside(&mut self, substitute: Substitute) {
+        if substitute == Substitute::Ready {
+            self.stage = Stage::Aside;
+            self.episodes = self.episodes.saturating_add(1);
+        }
+    }
+
+    fn consider_returning(&mut self, now: Duration, substitute: Substitute) {
+        if substitute == Substitute::None || (substitute == Substitute::Silent && self.count == 0) {
+            self.stage = Stage::Needed;
+            self.quiet_since = now;
+        }
+    }
+
+    fn quiet_period_after(&self, relapses: u32) -> Duration {
+        self.series_gap * (QUIET_SERIES << relapses)
+    }
+}
