@@ -7,7 +7,7 @@ use datad_sim::{App, Env, Faults};
 use tokio::time::timeout;
 
 /// The seeds with a crash, a crash after a write, and a database that refuses one machine.
-const SEEDS: [u64; 3] = [18, 1, 3];
+const SEEDS: [u64; 3] = [20, 1, 3];
 
 /// Reads new keys. Unless it `is_redundant`, a third of them fail for good after the first fault.
 fn shop(is_redundant: bool) -> App {

@@ -21,17 +21,18 @@ use std::sync::Arc;
 use super::availability;
 use crate::{
     env::{Application, Release, job},
-    script::Script,
+    script::{FaultKind, Script},
 };
 
 pub(super) fn application(script: &Script) -> Application {
     let keeps_replicas = constants::must_survive(script);
     let refreshes = script.seed.is_some_and(|seed| seed.is_multiple_of(3));
     let has_one_fault = availability::applies(script);
+    let has_stalls = script.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Slow { .. }));
     let mut application = Application::new(Release {
         setup: Arc::new(move |node, env| {
             let node = sparse::setup(node);
-            let node = if has_one_fault { steady::setup(node) } else { node };
+            let node = if has_one_fault { steady::setup(node, has_stalls) } else { node };
             constants::setup(types::setup(node, &env).cache(&rows::cache(&env, refreshes)), &env, keeps_replicas)
         }),
         workloads: vec![

@@ -5,26 +5,35 @@ use std::time::Duration;
 use datad_gossip::{Cache, Client, NodeBuilder};
 use tokio::time::sleep;
 
-use crate::{apps::availability, env::Env, model::Violation};
+use crate::{
+    apps::availability,
+    env::{Disturbance, Env},
+    model::Violation,
+};
 
 const STEADY_KEYS: u64 = 40;
 /// While members change, a leader may not know who has a value.
 const LOADS_MAX: u64 = STEADY_KEYS * 5 / 4;
 /// By this time, the cluster has formed.
 const FORMED: Duration = Duration::from_secs(4);
+/// By this time after its stalls, a machine has met the others again.
+const REUNION: Duration = Duration::from_secs(5);
 
 /// The successful loads of steady keys.
 #[derive(Default)]
 struct Loads(u64);
 
-pub(super) fn setup(node: NodeBuilder) -> NodeBuilder {
-    node.cache(&Cache::builder("steady").loader(|key, _| load(key)))
+pub(super) fn setup(node: NodeBuilder, has_stalls: bool) -> NodeBuilder {
+    node.cache(&Cache::builder("steady").loader(move |key, _| load(key, has_stalls)))
 }
 
-async fn load(key: u64) -> anyhow::Result<Option<u64>> {
+async fn load(key: u64, has_stalls: bool) -> anyhow::Result<Option<u64>> {
     let env = Env::current();
     env.store().row::<()>(&format!("steady/{key}")).await?;
-    env.record(|loads: &mut Loads| loads.0 += u64::from(key < STEADY_KEYS));
+    // A stalling machine may trust no value of its own, and has to load what it cannot get from the others.
+    let is_stalling = has_stalls
+        && env.had(&[Disturbance::Machine(env.machine())], env.elapsed().saturating_sub(REUNION).max(FORMED));
+    env.record(|loads: &mut Loads| loads.0 += u64::from(key < STEADY_KEYS && !is_stalling));
     Ok(Some(key))
 }
 

@@ -21,13 +21,13 @@ const FORMING: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Faults {
-    /// Deployments, crashes, pauses, partitions, bad links, wrong clocks, failing disks and a failing database. Each seed has some
+    /// Deployments, scale-ups, crashes, pauses, slow machines, partitions, bad links, wrong clocks, failing disks and a failing database. Each seed has some
     /// of these kinds. Some faults come just before or after a write or a reply.
     #[default]
     All,
     /// Only joins, graceful stops and rolling restarts.
     Deployments,
-    /// One broken machine, link or database connection at a time, to check that the others stay available; see
+    /// One broken or slow machine, link or database connection at a time, to check that the others stay available; see
     /// [`Env::is_healthy_since`](crate::Env::is_healthy_since). A run takes at least 70 simulated seconds.
     OneAtATime,
 }
@@ -150,7 +150,9 @@ fn draw_timed(seed: u64, shape: &AppShape, name: String) -> Script {
     if shape.faults == Faults::OneAtATime {
         one_fault::add(seed, !shape.is_builtin, &mut draft.rng, &mut draft.script);
         if shape.has_upgrade {
-            let kind = FaultKind::Roll { nodes: draft.script.machines(), replicas: None, weight: None };
+            let mut nodes = draft.script.machines();
+            nodes.truncate(shape.machines);
+            let kind = FaultKind::Roll { nodes, replicas: None, weight: None };
             draft.script.faults.push(Fault { at: FORMING / 2, lasts: None, kind });
         }
         return draft.script;
@@ -167,6 +169,12 @@ fn draw_timed(seed: u64, shape: &AppShape, name: String) -> Script {
         draft.sometimes(0.6, Draft::break_database);
         if shape.has_etcd {
             draft.sometimes(0.4, Draft::break_etcd);
+        }
+        if draft.rng.random_bool(0.2) {
+            draft.stall();
+        }
+        if draft.rng.random_bool(0.2) {
+            draft.scale_up();
         }
     }
     draft.script.faults.sort_by_key(|fault| fault.at);
@@ -220,6 +228,29 @@ impl Draft {
         let every = ms(&mut self.rng, 50..600);
         let kind = if self.rng.random_bool(0.8) { FaultKind::Pause { node } } else { FaultKind::Slow { node, every } };
         self.add(kind);
+    }
+
+    /// Makes one machine run rarely, for long enough to step aside.
+    fn stall(&mut self) {
+        let kind = FaultKind::Slow { node: self.machine(), every: ms(&mut self.rng, one_fault::STALL_MS) };
+        let lasts = Some(ms(&mut self.rng, 5_000..30_000));
+        let at = self.moment();
+        self.script.faults.push(Fault { at, lasts, kind });
+    }
+
+    /// Makes two machines join at once, in place of those that join one by one. They prefer a moment at which another one is held up.
+    fn scale_up(&mut self) {
+        let cluster = &mut self.script.cluster;
+        let first = cluster.nodes - cluster.later;
+        cluster.later = 2;
+        cluster.nodes = first + 2;
+        let faults = &mut self.script.faults;
+        faults.retain(|fault| !matches!(fault.kind, FaultKind::Join { .. }));
+        let held_up =
+            faults.iter().rfind(|fault| matches!(fault.kind, FaultKind::Pause { .. } | FaultKind::Slow { .. }));
+        let at = held_up.map(|fault| fault.at).unwrap_or_else(|| self.moment());
+        let nodes = self.script.machines().split_off(first);
+        self.script.faults.push(Fault { at, lasts: None, kind: FaultKind::Join { nodes } });
     }
 
     fn break_network(&mut self) {

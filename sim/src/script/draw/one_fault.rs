@@ -1,6 +1,6 @@
 //! Draws one fault at a time, with enough time to recover from each. Consecutive seeds have each kind in turn.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
@@ -12,6 +12,8 @@ use crate::script::{
 
 /// The time for one fault, and for what follows its end.
 const EPISODE: Duration = Duration::from_secs(70);
+/// The time between two moments at which a stalling machine runs, in milliseconds.
+pub(super) const STALL_MS: Range<u64> = 500..3_000;
 /// How long a lasting fault continues after the recovery time.
 const OBSERVATION: Duration = Duration::from_secs(15);
 
@@ -20,6 +22,8 @@ enum Injected {
     Brief(FaultKind),
     Database(SicknessKind),
     AfterWrite(TriggerKind),
+    Stalls(Name),
+    ScaleUp,
 }
 
 /// Adds the faults, and appends the name of the first one to that of the script. If `is_aimed`, every third one follows a write.
@@ -38,6 +42,10 @@ pub(super) fn add(seed: u64, is_aimed: bool, rng: &mut StdRng, script: &mut Scri
                 all.insert(3 * place + 1, ("aimed", Injected::AfterWrite(kind)));
             }
         }
+        all.push(("slow", Injected::Stalls(machines[0].clone())));
+        if script.cluster.later == 0 {
+            all.push(("scale-up", Injected::ScaleUp));
+        }
         let (name, injected) = all.swap_remove(choice % all.len());
         if start.is_zero() {
             script.name = format!("{}-{name}", script.name);
@@ -50,6 +58,15 @@ pub(super) fn add(seed: u64, is_aimed: bool, rng: &mut StdRng, script: &mut Scri
             Injected::AfterWrite(kind) => {
                 let trigger = Trigger::new(at, TriggerPoint::AfterWrite, kind, ms(rng, 500..3_000));
                 script.triggers.push(Trigger { pick: Some(choice / 3 % 1_000), ..trigger });
+            }
+            Injected::Stalls(node) => {
+                script.faults.push(Fault { at, lasts, kind: FaultKind::Slow { node, every: ms(rng, STALL_MS) } });
+            }
+            Injected::ScaleUp => {
+                script.cluster.later = 2;
+                script.cluster.nodes += 2;
+                let nodes = script.machines().split_off(machines.len());
+                script.faults.push(Fault { at, lasts: None, kind: FaultKind::Join { nodes } });
             }
             Injected::Database(kind) => script.sicknesses.push(Sickness { at, lasts, node: machines[0].clone(), kind }),
         }
