@@ -75,7 +75,7 @@ pub(crate) fn failure(mut options: Options, application: Option<&Application>, v
     let mut lines = Vec::new();
     match &outcome.violation {
         None => lines.push(format!("A second run of this seed did not fail. {}", causes())),
-        Some(found) if is_shrunk => lines.push(format!("with the shrunk script: {found}")),
+        Some(_) if is_shrunk => lines.push(format!("with the shrunk script: {}", options.script.about)),
         Some(_) => {}
     }
     let (faults, others): (Vec<&Event>, Vec<&Event>) = outcome

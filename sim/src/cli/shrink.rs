@@ -21,7 +21,7 @@ pub(crate) fn shrink(what: &What, seed: u64, output: Option<PathBuf>) -> anyhow:
         return Ok(0);
     };
     let bar = ProgressBar::new_spinner();
-    bar.set_style(ProgressStyle::with_template("{spinner} {pos} runs, {elapsed}: {msg}").expect("a valid template"));
+    bar.set_style(ProgressStyle::with_template("{spinner} {pos} steps, {elapsed}: {msg}").expect("a valid template"));
     let mut tried = |script: &Script| {
         let shrink::Size { faults, requests } = shrink::size(script);
         bar.inc(1);
@@ -32,7 +32,8 @@ pub(crate) fn shrink(what: &What, seed: u64, output: Option<PathBuf>) -> anyhow:
     let path = output.unwrap_or_else(|| PathBuf::from(format!("seed-{seed}.toml")));
     fs::write(&path, small.to_toml()).with_context(|| format!("cannot write {}", path.display()))?;
     let shrink::Size { faults, requests } = shrink::size(&small);
-    println!("{faults} faults and {requests} requests are left after {} runs", bar.position());
+    println!("{faults} faults and {requests} requests are left after {} steps", bar.position());
+    println!("{}", small.about);
     println!("replay: datad-sim run --seed {seed} --scenario {}", path.display());
     Ok(status(&whole))
 }
