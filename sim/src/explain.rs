@@ -21,7 +21,7 @@ const EVENTS_SHOWN: usize = 15;
 const USUAL_CAUSES: &str = "The usual causes:
   - state that outlives a run, such as a static or a captured Arc; use Env::local or Env::record
   - a lazy static that only one of the runs has initialized; force it before the sweep
-  - threads, including spawn_blocking and tokio::fs
+  - threads of your own, or a clock that is read in spawn_blocking
   - real files, sockets or processes
   - an order or a hash that depends on memory addresses, as with ahash and foldhash";
 pub(crate) const UNSUPPORTED: &str = "datad-sim: runs repeat only on Linux for x86-64 and ARM64. Here a failure is real, but its seed may \

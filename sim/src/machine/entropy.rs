@@ -20,6 +20,7 @@ thread_local! {
     /// State of the generator; without a destructor, so that it can be used at any moment of a
     /// thread's life.
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
+    static HAS_SIMULATED_CLOCKS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The reading of a simulated thread's clocks, in seconds: some time in 2026 as wall clock.
@@ -27,6 +28,12 @@ pub const FIXED_CLOCK_S: i64 = 1_790_000_000;
 
 /// From now on this thread draws from `seed`, and time stands still for it.
 pub fn enter(seed: u64) {
+    enter_with_real_clocks(seed);
+    HAS_SIMULATED_CLOCKS.set(true);
+}
+
+/// Like [`enter`], for a thread with timed waits. The kernel compares their deadlines with its own clock.
+pub(super) fn enter_with_real_clocks(seed: u64) {
     STATE.set(Some(seed ^ 0x6a09_e667_f3bc_c908));
 }
 
@@ -44,7 +51,7 @@ mod interpose {
         time::Duration,
     };
 
-    use super::{FIXED_CLOCK_S, STATE};
+    use super::{FIXED_CLOCK_S, HAS_SIMULATED_CLOCKS, STATE};
     use crate::machine::wall_clock;
 
     /// Fills `length` bytes from this thread's generator (splitmix64, Steele et al., 2014); `false`
@@ -148,7 +155,7 @@ mod interpose {
     unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
         // SAFETY: passed on from the caller.
         unsafe {
-            if STATE.get().is_some() {
+            if HAS_SIMULATED_CLOCKS.get() {
                 let of_machine = match clock {
                     libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => wall_clock::read(false),
                     libc::CLOCK_MONOTONIC
@@ -173,7 +180,7 @@ mod interpose {
     unsafe extern "C" fn gettimeofday(time: *mut libc::timeval, zone: *mut c_void) -> c_int {
         // SAFETY: passed on from the caller.
         unsafe {
-            if STATE.get().is_none() || time.is_null() {
+            if !HAS_SIMULATED_CLOCKS.get() || time.is_null() {
                 return checked(raw(libc::SYS_gettimeofday, [time as c_long, zone as c_long, 0, 0, 0, 0])) as c_int;
             }
             let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };

@@ -1,6 +1,7 @@
 //! The layer below a simulated node: a runtime, a clock, a disk, a socket.
 
 mod addresses;
+mod blocking;
 pub mod decisions;
 pub mod disk;
 pub mod entropy;

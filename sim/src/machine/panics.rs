@@ -31,6 +31,11 @@ const TOLD: &str = "was told to fail";
 /// ends the run.
 pub fn collect() {
     install_hook();
+    listen();
+}
+
+/// Like [`collect`], for a further thread of a run.
+pub(super) fn listen() {
     SEEN.set(Some(Vec::new()));
 }
 
@@ -97,7 +102,7 @@ impl Drop for Collector {
 }
 
 /// Returns false if this thread collects no panics.
-fn record(text: String) -> bool {
+pub(super) fn record(text: String) -> bool {
     let recorded = SEEN.try_with(|seen| {
         seen.try_borrow_mut().ok()?.as_mut()?.push(text);
         Some(())

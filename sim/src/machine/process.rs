@@ -8,12 +8,13 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{panics, running::run_as, wall_clock::WallClock, world::Skew};
+use super::{blocking::BlockingPool, panics, running::run_as, wall_clock::WallClock, world::Skew};
 use crate::model::Clock;
 
 /// One process of one machine.
 #[derive(Debug)]
 pub struct Process {
+    blocking: BlockingPool,
     runtime: Runtime,
     /// The machine that it runs on.
     machine: Arc<str>,
@@ -33,10 +34,19 @@ impl Process {
     pub fn start(machine: &str, seed: u64, clock: Clock, now: Duration) -> Self {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true).rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()));
+        let blocking = BlockingPool::install(&mut builder, seed);
         let runtime = builder.build().expect("a runtime without I/O needs nothing");
         let wall_clock = WallClock { clock: clock.clone(), skew_ms: Skew::default() };
-        let mut process =
-            Self { runtime, wall_clock, machine: machine.into(), clock, at: Duration::ZERO, stops: 0, every: None };
+        let mut process = Self {
+            blocking,
+            runtime,
+            wall_clock,
+            machine: machine.into(),
+            clock,
+            at: Duration::ZERO,
+            stops: 0,
+            every: None,
+        };
         process.jump(now);
         process
     }
@@ -48,7 +58,10 @@ impl Process {
     }
 
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.wall_clock.during(|| self.runtime.block_on(future))
+        let output = self.wall_clock.during(|| self.runtime.block_on(future));
+        // A slow process is never idle.
+        self.blocking.run();
+        output
     }
 
     /// Runs everything that is due up to `at`, or nothing if the process stands still.
@@ -115,6 +128,7 @@ impl Process {
     /// Ends it. `remains` and its tasks are dropped within its runtime, because their destructors may need one.
     pub(crate) fn kill<T>(self, remains: T) {
         self.within(|| panics::discard(remains));
+        drop(self.blocking);
         self.wall_clock.during(|| panics::discard(self.runtime));
     }
 

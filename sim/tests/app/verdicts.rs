@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    hash::{BuildHasher, RandomState},
     panic,
     sync::LazyLock,
     time::{Duration, Instant},
@@ -9,7 +10,8 @@ use std::{
 
 use datad_gossip::Cache;
 use datad_sim::{App, Env};
-use tokio::time::sleep;
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{plain, script};
 
@@ -100,4 +102,20 @@ fn the_monotonic_clock_counts_pauses_and_ignores_jumps() {
         })
         .must_reach("0")
         .sweep(1..2);
+}
+
+#[test]
+fn blocking_work_repeats_and_its_panic_fails_the_run() {
+    let hashes = plain("").workload(async |_, env| {
+        let hash = || spawn_blocking(|| RandomState::new().hash_one(1));
+        let mut running = FuturesUnordered::from_iter((0..20).map(|_| hash()));
+        while let Some(hash) = running.next().await {
+            env.event(hash.unwrap());
+        }
+        env.event(hash().await.unwrap());
+        env.reach("done");
+    });
+    hashes.must_reach("done").sweep(1..2);
+    let panics = plain("").workload(async |_, _| drop(spawn_blocking(|| panic!("a bad hash"))));
+    assert!(failure(&panics).contains("a bad hash"));
 }
