@@ -65,6 +65,10 @@ pub(crate) fn chosen_seed() -> Option<u64> {
 /// Runs again, writes the timeline and the script, and returns a text that says where they are.
 pub(crate) fn failure(mut options: Options, application: Option<&Application>, violation: &Violation) -> String {
     let seed = options.seed;
+    // Each further run would take a minute, and leave another thread behind.
+    if violation.is_stuck() {
+        return replay(seed);
+    }
     let is_shrunk = variable(SHRINK).is_some();
     if is_shrunk {
         print(&format!("datad-sim: shrinking the script of seed {seed}, which takes dozens of runs"));
@@ -89,18 +93,27 @@ pub(crate) fn failure(mut options: Options, application: Option<&Application>, v
             events[events.len().saturating_sub(EVENTS_SHOWN)..].iter().map(|event| line(event, &outcome.events)),
         );
     }
-    let test = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
+    let test = test_name();
     let suffix = if is_shrunk { "-shrunk" } else { "" };
     let stem = format!("{}-{seed}{suffix}", test.as_deref().unwrap_or("main").replace("::", "-"));
     let page = write(&format!("{stem}.html"), &timeline::page(&options.script, &outcome, &outcome.events));
     let script = write(&format!("{stem}.toml"), &options.script.to_toml());
-    let command = test.map_or_else(|| env::args().collect::<Vec<_>>().join(" "), |test| format!("cargo test {test}"));
-    let package = variable("CARGO_PKG_NAME").filter(|_| command.starts_with("cargo")).map(|name| format!(" -p {name}"));
     lines.push(format!("the run as a page: {page}"));
     let advice = if is_shrunk { String::new() } else { format!(" ({SHRINK}=1 makes it small)") };
     lines.push(format!("its script: {script}{advice}"));
-    lines.push(format!("to see it again: {SEED}={seed} {command}{}", package.unwrap_or_default()));
+    lines.push(replay(seed));
     lines.join("\n")
+}
+
+fn replay(seed: u64) -> String {
+    let command =
+        test_name().map_or_else(|| env::args().collect::<Vec<_>>().join(" "), |test| format!("cargo test {test}"));
+    let package = variable("CARGO_PKG_NAME").filter(|_| command.starts_with("cargo")).map(|name| format!(" -p {name}"));
+    format!("to see it again: {SEED}={seed} {command}{}", package.unwrap_or_default())
+}
+
+fn test_name() -> Option<String> {
+    thread::current().name().filter(|name| *name != "main").map(str::to_owned)
 }
 
 /// Describes where two runs of `seed` differ, if they do.

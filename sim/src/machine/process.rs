@@ -8,7 +8,13 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{blocking::BlockingPool, panics, running::run_as, wall_clock::WallClock, world::Skew};
+use super::{
+    blocking::BlockingPool,
+    panics,
+    running::{Turn, run_as},
+    wall_clock::WallClock,
+    world::Skew,
+};
 use crate::model::Clock;
 
 /// One process of one machine.
@@ -58,10 +64,12 @@ impl Process {
     }
 
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        let output = self.wall_clock.during(|| self.runtime.block_on(future));
-        // A slow process is never idle.
-        self.blocking.run();
-        output
+        Turn::of(&self.machine, || {
+            let output = self.wall_clock.during(|| self.runtime.block_on(future));
+            // A slow process is never idle.
+            self.blocking.run();
+            output
+        })
     }
 
     /// Runs everything that is due up to `at`, or nothing if the process stands still.
@@ -129,7 +137,7 @@ impl Process {
     pub(crate) fn kill<T>(self, remains: T) {
         self.within(|| panics::discard(remains));
         drop(self.blocking);
-        self.wall_clock.during(|| panics::discard(self.runtime));
+        Turn::of(&self.machine, || self.wall_clock.during(|| panics::discard(self.runtime)));
     }
 
     /// The number of tasks that have not ended.

@@ -1,6 +1,11 @@
-//! Which machine runs on this thread, so that the logs of its node name it and its time.
+//! Which machine runs on this thread, so that the logs of its node name it and its time, and a verdict can name one that hangs.
 
-use std::{cell::RefCell, fmt, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 
@@ -8,6 +13,38 @@ use crate::model::{Clock, Name};
 
 thread_local! {
     static RUNNING: RefCell<Option<(Arc<str>, Clock)>> = const { RefCell::new(None) };
+    static WATCHED: RefCell<Option<Turn>> = const { RefCell::new(None) };
+}
+
+/// The machine whose code a run's thread executes, for another thread to read. Clones are the same.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Turn(Arc<Mutex<Option<Arc<str>>>>);
+
+impl Turn {
+    /// Makes this follow the calling thread.
+    pub(crate) fn follow_this_thread(self) {
+        WATCHED.set(Some(self));
+    }
+
+    pub(crate) fn machine(&self) -> MutexGuard<'_, Option<Arc<str>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `what` as the turn of `machine`.
+    pub(super) fn of<T>(machine: &Arc<str>, what: impl FnOnce() -> T) -> T {
+        Self::set(Some(machine.clone()));
+        let done = what();
+        Self::set(None);
+        done
+    }
+
+    fn set(machine: Option<Arc<str>>) {
+        WATCHED.with_borrow(|watched| {
+            if let Some(turn) = watched {
+                *turn.machine() = machine;
+            }
+        });
+    }
 }
 
 /// Runs `what` as `machine`.

@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+const STUCK: &str = "a task of a node has not yielded";
+
 /// The kind of a violated property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
@@ -63,7 +65,12 @@ impl Violation {
     /// Reports a task that has not yielded since this time, which blocks the simulated clock.
     #[must_use]
     pub fn stuck(since: Duration) -> Self {
-        Self::safety(11, format!("a task of a node has not yielded since {since:?}"))
+        Self::safety(11, format!("{STUCK} since {since:?}"))
+    }
+
+    /// Returns whether this comes from [`Violation::stuck`].
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.detail.starts_with(STUCK)
     }
 
     /// Sets the onset to this virtual time.

@@ -79,7 +79,7 @@ use self::{
     requests::Requests,
     restart_history::Restarts,
     states::States,
-    thread::{on_fresh_thread, patience},
+    thread::{Stuck, on_fresh_thread, patience},
 };
 #[cfg(feature = "apps")]
 use crate::apps;
@@ -173,19 +173,20 @@ fn warm_up_libraries() {
 fn on_own_thread(options: &Options, application: Option<Application>) -> Outcome {
     let seed = options.seed;
     let scenario = options.script.name.clone();
-    let stuck = |now| Outcome { violation: Some(Violation::stuck(now)), virtual_time: now, ..Outcome::default() };
+    let stuck =
+        |stuck: Stuck| Outcome { violation: Some(stuck.violation()), virtual_time: stuck.since, ..Outcome::default() };
     Outcome { seed, scenario, ..on_seeded_thread(options, application, judge).unwrap_or_else(stuck) }
 }
 
 /// Calls `work` with a run that has not begun, on a thread whose clock and randomness follow from the seed.
 ///
 /// # Errors
-/// Time stands still since then.
+/// Time stands still.
 fn on_seeded_thread<T: Send + 'static>(
     options: &Options,
     application: Option<Application>,
     work: impl FnOnce(Run) -> T + Send + 'static,
-) -> Result<T, Duration> {
+) -> Result<T, Stuck> {
     let options = options.clone();
     on_fresh_thread(format!("seed-{}", options.seed), patience(options.script.machines().len()), move |now_ns| {
         entropy::enter(options.seed);

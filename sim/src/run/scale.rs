@@ -76,7 +76,7 @@ pub fn measure(
 ) -> Result<Measured, Violation> {
     warm_up();
     let measured = on_seeded_thread(&Options::new(seed, script), None, |run| Measuring { run, progress }.whole());
-    measured.unwrap_or_else(|now| Err(Violation::stuck(now)))
+    measured.unwrap_or_else(|stuck| Err(stuck.violation()))
 }
 
 struct Measuring<P> {
