@@ -40,6 +40,13 @@ pub enum Step<'a> {
     Reply(&'a str),
     /// The application invalidates keys of this cache.
     Invalidation(&'a str),
+    /// The node reports that an actor in memory has ended with an error.
+    ActorFailure {
+        /// The name of its type.
+        actor: &'a str,
+        /// The error of its handler.
+        error: &'a str,
+    },
 }
 
 /// The machine as a node sees it.

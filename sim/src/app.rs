@@ -138,7 +138,7 @@ impl App {
     }
 
     /// Runs the seeds on all cores, and the first one twice. The variable `DATAD_SIM_SEED` replaces them with one seed. If all pass,
-    /// it prints one line with the injected faults.
+    /// it prints one line with the injected faults, and one for each [warning](Outcome::warnings).
     ///
     /// # Panics
     /// A run fails, the first seed does not repeat, no trigger of a given script fires, or no seed reaches a [situation](App::must_reach).
@@ -166,6 +166,9 @@ impl App {
         );
         let remark = if runs > 2 { explain::INITIALIZED } else { "" };
         explain::print(&format!("{}{remark}", explain::success(&outcomes)));
+        for warning in explain::warnings(&outcomes) {
+            explain::print(&warning);
+        }
     }
 
     /// Asserts that a seed passes and repeats. Returns its outcome, and how often it has run.

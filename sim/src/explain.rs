@@ -56,6 +56,21 @@ pub(crate) fn success(outcomes: &[Outcome]) -> String {
     format!("datad-sim: {} passed {seeds}. Faults: {faults}{aimed}", thread::current().name().unwrap_or("the test"))
 }
 
+/// Returns a line for each distinct warning, with the first seed that has it.
+pub(crate) fn warnings(outcomes: &[Outcome]) -> Vec<String> {
+    let mut seeds = BTreeMap::<&String, Vec<(u64, &String)>>::new();
+    for outcome in outcomes {
+        for (what, error) in &outcome.warnings {
+            seeds.entry(what).or_default().push((outcome.seed, error));
+        }
+    }
+    let line = |(what, seeds): (&String, Vec<(u64, &String)>)| {
+        let (seed, error) = seeds[0];
+        format!("datad-sim: warning: in {} of {} seeds, {what}; in seed {seed}: {error:?}", seeds.len(), outcomes.len())
+    };
+    seeds.into_iter().map(line).collect()
+}
+
 /// Returns the seed that the user has chosen.
 pub(crate) fn chosen_seed() -> Option<u64> {
     let seed = variable(SEED)?;
@@ -154,4 +169,20 @@ fn write(name: &str, text: &str) -> String {
 
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_has_one_line_for_all_its_seeds() {
+        let warned = |seed| Outcome {
+            seed,
+            warnings: [("it fails".into(), format!("error\n{seed}"))].into(),
+            ..Outcome::default()
+        };
+        let lines = warnings(&[Outcome::default(), warned(4), warned(5)]);
+        assert_eq!(lines, [r#"datad-sim: warning: in 2 of 3 seeds, it fails; in seed 4: "error\n4""#]);
+    }
 }

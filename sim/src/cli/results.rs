@@ -34,6 +34,9 @@ pub(crate) struct Ran {
     pub(crate) faults: BTreeMap<String, u64>,
     /// The probes that fired, and how often.
     pub(crate) probes: BTreeMap<String, u64>,
+    /// A 1 for each of its warnings.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) warnings: BTreeMap<String, u64>,
 }
 
 impl Ran {
@@ -53,6 +56,7 @@ impl Ran {
             good_requests: outcome.requests.good,
             faults: named(&mut outcome.faults.iter().map(|(kind, count)| (*kind, *count))),
             probes: named(&mut outcome.probes.fired()),
+            warnings: outcome.warnings.keys().map(|what| (what.clone(), 1)).collect(),
         }
     }
 }

@@ -237,6 +237,9 @@ fn tell(sum: &Sum, what: &What, took: Duration) -> u8 {
     if toothless {
         println!("these probes never fired, so the sweep shows nothing about them: {}", silent.join(", "));
     }
+    for (what, seeds) in sum.by_name(|ran| &ran.warnings) {
+        println!("warning: in {seeds} of {} seeds, {what}", sum.ran.len());
+    }
     let failed = || sum.ran.iter().filter(|ran| ran.status != 0);
     for ran in failed() {
         println!("failed: {}", ran.replay);

@@ -395,10 +395,15 @@ impl fmt::Debug for Env {
 
 /// Reports a step that the node of the calling machine is about to take.
 pub(crate) fn before_step(step: Step<'_>) -> Option<BoxFuture<'static, ()>> {
-    let connection = Env::try_current()?.connection();
+    let env = Env::try_current()?;
+    let connection = env.connection();
     let (name, points): (_, &[TriggerPoint]) = match step {
         Step::Reply(actor) => (actor, &[TriggerPoint::BeforeReply, TriggerPoint::AfterReply]),
         Step::Invalidation(cache) => (cache, &[TriggerPoint::BeforeInvalidation]),
+        Step::ActorFailure { actor, error } => {
+            lock(&env.0.run.failed_actors).entry(actor.to_owned()).or_insert_with(|| error.to_owned());
+            return None;
+        }
         _ => return None,
     };
     let subject = Subject::named(name);

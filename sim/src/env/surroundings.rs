@@ -41,6 +41,8 @@ pub(crate) struct Surroundings {
     pub(super) last_id: AtomicU64,
     pub(super) records: ByType,
     pub(super) reached: Mutex<BTreeSet<String>>,
+    /// The first error that has ended an actor, by its type.
+    pub(super) failed_actors: Mutex<BTreeMap<String, String>>,
     pub(super) disturbances: Mutex<Disturbances>,
     /// From when on the calls of each healthy machine have to succeed.
     pub(super) healthy_from: Mutex<BTreeMap<usize, Duration>>,
@@ -62,6 +64,7 @@ impl Surroundings {
             last_id: AtomicU64::new(0),
             records: ByType::default(),
             reached: Mutex::default(),
+            failed_actors: Mutex::default(),
             disturbances: Mutex::default(),
             healthy_from: Mutex::default(),
             violation: Mutex::default(),
@@ -88,6 +91,19 @@ impl Surroundings {
 
     pub(crate) fn verdict(&self) -> Result<(), Violation> {
         lock(&self.violation).take().map_or(Ok(()), Err)
+    }
+
+    /// Returns the [warnings](crate::Outcome::warnings) of a run that has ended.
+    pub(crate) fn warnings(&self) -> BTreeMap<String, String> {
+        let mut warnings = BTreeMap::new();
+        for (actor, error) in lock(&self.failed_actors).iter() {
+            warnings.insert(format!("an error has ended an actor {actor}"), error.clone());
+        }
+        for (queue, message) in lock(&self.messages).failing() {
+            let what = format!("a message or a timer of an actor {} still fails at the end", queue.actor);
+            warnings.entry(what).or_insert_with(|| message.error.clone().unwrap_or_default());
+        }
+        warnings
     }
 
     pub(crate) fn reached(&self) -> BTreeSet<String> {

@@ -233,6 +233,7 @@ fn judge(mut run: Run) -> Outcome {
         faults: std::mem::take(&mut run.faults.counts),
         probes,
         reached: std::mem::take(&mut run.reached),
+        warnings: run.cluster.deployment.as_ref().map(|it| it.surroundings.warnings()).unwrap_or_default(),
         requests: run.requests.counts,
         updates,
         datagrams: run.cluster.fabric.counts(),

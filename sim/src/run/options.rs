@@ -113,6 +113,9 @@ pub struct Outcome {
     pub probes: Probes,
     /// The custom conditions that were true at least once.
     pub reached: BTreeSet<String>,
+    /// What has gone wrong without failing the run, each with one of its errors: an actor in memory that an error has ended, or a message
+    /// or a timer that still fails at the end.
+    pub warnings: BTreeMap<String, String>,
     /// The results of requests.
     #[doc(hidden)]
     pub requests: requests::Counts,

@@ -8,12 +8,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use datad_gossip::Cache;
+use datad_gossip::{Cache, Durable, durable_actors::Context};
 use datad_sim::{App, Env};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{plain, script};
+use super::{
+    plain, script,
+    stalls::{Counter, add},
+};
 
 fn failure(app: &App) -> String {
     app.run(1).violation.expect("the run fails").detail
@@ -118,4 +121,38 @@ fn blocking_work_repeats_and_its_panic_fails_the_run() {
     hashes.must_reach("done").sweep(1..2);
     let panics = plain("").workload(async |_, _| drop(spawn_blocking(|| panic!("a bad hash"))));
     assert!(failure(&panics).contains("a bad hash"));
+}
+
+/// Sends itself a message that it refuses.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Stubborn;
+
+impl Durable for Stubborn {
+    const NAME: &str = "stubborn";
+    type Id = u64;
+    type Request = bool;
+    type Reply = ();
+
+    async fn handle(&mut self, is_call: bool, context: &Context) -> anyhow::Result<()> {
+        anyhow::ensure!(is_call, "it is refused");
+        context.send::<Self>(&2, false)?;
+        Ok(())
+    }
+}
+
+#[test]
+fn a_run_that_passes_warns_of_failed_actors_and_failing_messages() {
+    let app = App::new(|node, env| node.actor(|| Counter).durable::<Stubborn>(env.store())).script(script(""));
+    let app = app.workload(async |client, env| {
+        if env.machine() == 0 {
+            client.durable::<Stubborn>(&1).ask(true).await.unwrap();
+            add(&client, 1, u64::MAX).await.unwrap();
+            assert!(add(&client, 1, 1).await.unwrap_err().may_have_run());
+        }
+    });
+    let outcome = app.run(1);
+    assert_eq!(outcome.violation, None);
+    let [message, actor] = Vec::from_iter(outcome.warnings).try_into().unwrap();
+    assert!(message.0.contains("stubborn") && message.1.contains("it is refused"), "{message:?}");
+    assert!(actor.0.contains("counter") && actor.1.contains("the sum overflows"), "{actor:?}");
 }

@@ -33,6 +33,7 @@ use crate::{
     key::{Key, NodeName},
     provider::BoxError,
     runtime::Shared,
+    world,
 };
 
 const HAS_ENTRY: &str = "only its driver removes an entry";
@@ -304,6 +305,10 @@ impl Driver {
         self.count_stop(stop, instance.dropped());
         let failure = instance.failure();
         if let Some(error) = &failure {
+            let step = world::Step::ActorFailure { actor: self.name(), error };
+            if let Some(delay) = self.shared().context.world.before(step) {
+                delay.await;
+            }
             error!(actor = self.name(), key = %self.key, error, "an actor failed");
         }
         let memory = match (memory, failure) {

@@ -73,6 +73,11 @@ impl QueueId {
 }
 
 impl MessageTables {
+    /// Lists the messages and timers whose last attempt has failed.
+    pub fn failing(&self) -> impl Iterator<Item = (&QueueId, &StoredMessage)> {
+        self.messages.iter().filter(|(_, row)| row.failures > 0).map(|((queue, _), row)| (queue, row))
+    }
+
     /// Returns `None`, and changes nothing, if a consumed row is missing.
     pub fn commit(&mut self, actor: &'static str, id: &str, change: &Change, now_ms: u64) -> Option<Vec<u64>> {
         let mut deleted: Vec<MessageId> = change.consumed().collect();
