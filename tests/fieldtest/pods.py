@@ -1,42 +1,19 @@
-"""What happens to an application's pods: rollouts, crashes, reused addresses, cut links and the loss of etcd."""
+"""What happens to an application's pods: rollouts, crashes, reused addresses, cut links, stalls and etcd outages."""
 
 import itertools
-import json
 import secrets
 from collections.abc import Callable
 
+from . import stalls
 from .deployment import ETCD_PORT, ETCD_URL, Deployment, Network, Pod, example, names, stop, until_ready
 from .drills import require, throughout
 from .lab import Failure, Lab, eventually, kill, side_by_side, timed
 from .report import Report
+from .shop import CARTS, LOSSES, PRICE, fill_carts, require_carts, require_price, wrong_carts
 
-CARTS = [f"/carts/user-{number}" for number in range(60)]
-PRICE = "/prices/tea"
-LOSSES = "actor_state_losses_total"
 DNS_CACHE_SECONDS = 30
 # ops/alerts.yml fires if one of these stays above 0.
 ALERT_GAUGES = ["repairs_paused", "waiting_for", "degraded", "peers_unreachable", "awaiting_repair", "settings_differ"]
-
-
-def fill_carts(pod: Pod) -> None:
-    side_by_side(lambda cart: pod.call(cart, "tea"), CARTS)
-
-
-def wrong_carts(pod: Pod, items: int = 1) -> int:
-    return sum(json.loads(cart) != ["tea"] * items for cart in side_by_side(pod.call, CARTS))
-
-
-def require_carts(pods: list[Pod], items: int = 1) -> None:
-    for pod in pods:
-        wrong = wrong_carts(pod, items)
-        require(not wrong, f"{wrong} of {len(CARTS)} carts are wrong at {pod.name}")
-        require(not pod.metric(LOSSES), f"{pod.name} counts a loss, although all carts are intact")
-
-
-def require_price(pods: list[Pod], price: int) -> None:
-    for pod in pods:
-        served = int(pod.call(PRICE))
-        require(served == price, f"{pod.name} serves the price {served} instead of {price}")
 
 
 def require_healthy(pods: list[Pod]) -> None:
@@ -210,6 +187,11 @@ DRILLS: dict[str, Callable[[Network], None]] = {
     "cut-link": cut_link,
     "etcd-down": etcd_down,
     "wrong-key": wrong_key,
+    "busy-scale-up": stalls.busy_scale_up,
+    "slow-writer": stalls.slow_writer,
+    "slow-host": stalls.slow_host,
+    "equally-busy": stalls.equally_busy,
+    "hot-actor": stalls.hot_actor,
 }
 
 
