@@ -1,7 +1,7 @@
 //! Tracks the hosts of an actor type that have fallen silent (pure). Such a host may only be paused, and return with its state.
 //!
-//! A host that has stepped aside may hold its former keys for as long as it hands over. Their callers wait meanwhile, so its grace period
-//! counts from the last state that it has handed over. One that declares itself paused is silent too.
+//! A host that has stepped aside may hold its former keys for as long as it hands over. One that declares itself paused is silent too,
+//! and its grace period counts from the last state that it has handed over.
 //!
 //! Only the nodes that saw a host alive notice its silence. One that stops within the grace period passes its [`Testimony`] on.
 
@@ -40,7 +40,7 @@ pub(crate) struct Silences {
     /// The number of each host's latest claim.
     claims: BTreeMap<Participant, u64>,
     silent: BTreeMap<Participant, Silence>,
-    /// The end of the grace period of each host that is handing over.
+    /// The end of the grace period of each host that is handing over, should it declare itself paused.
     handovers: BTreeMap<Participant, Duration>,
 }
 
@@ -212,7 +212,8 @@ impl Silences {
             if !has_fallen_silent {
                 continue;
             }
-            let awaited_until = self.handovers.get(host).copied().unwrap_or(now + self.grace);
+            let has_given_up = group.absent.contains_key(host);
+            let awaited_until = self.handovers.get(host).copied().filter(|_| has_given_up).unwrap_or(now + self.grace);
             let placements = self.earlier.iter().map(|(_, group)| Placement::Witnessed(group.clone())).collect();
             self.silent.insert(host.clone(), Silence { awaited_until, placements, is_reported: false });
         }
@@ -255,10 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn the_grace_period_of_a_host_that_hands_over_nothing_does_not_start_again() {
+    fn a_host_that_is_slow_to_hand_over_is_awaited_whenever_it_falls_silent() {
         let [_, first, _, second] =
             votes([(0, Serving, ASIDE), (10, Dead, ASIDE), (12, Serving, ASIDE), (60, Dead, ASIDE)]);
-        assert_eq!([first, second], [(Vote::Awaited, false), (Vote::GivenUp, true)]);
+        assert_eq!([first, second], [(Vote::Awaited, false), (Vote::Awaited, false)]);
     }
 
     #[test]
