@@ -124,7 +124,8 @@ async fn a_repository_is_mirrored_by_ssh_with_the_keys_and_known_hosts_of_a_file
 
 #[tokio::test]
 async fn one_ssh_connection_serves_all_requests_with_the_settings_of_the_guide() {
-    let (upstream, host) = (Upstream::start().await, Host::start().await);
+    let upstream = Upstream::start().await;
+    let host = Host::start().await;
     upstream.create(REPO, &[("README", b"one")]).await;
     let sockets = host.folder.path().display();
     let settings = format!("  ControlMaster auto\n  ControlPath {sockets}/%C\n  ControlPersist 10m\n");
