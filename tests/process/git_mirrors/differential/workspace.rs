@@ -84,6 +84,7 @@ impl Workspace {
             tokio::join!(run_in(self.direct.path(), command, &origin), run_in(self.cached.path(), command, url));
         let difference = match results {
             (Err(_), Err(_)) => return Outcome::BothFailed,
+            (Ok(_), Err(error)) if self.fails_at_any_http_origin(command, &error) => return Outcome::BothFailed,
             (Ok(direct), Ok(cached)) if direct == cached => return Outcome::Same,
             (Ok(direct), Ok(cached)) => {
                 let reachable = history.reachable().await;
@@ -100,6 +101,13 @@ impl Workspace {
             (direct, cached) => format!("at the origin: {:?}\nthrough the cluster: {:?}", direct.err(), cached.err()),
         };
         Outcome::Different(format!("{}\n{difference}", self.log.join("\n")))
+    }
+
+    /// A partial clone can list a shallow commit that it lacks. With protocol 0, git then deepens it from `file://`, but not over HTTP.
+    fn fails_at_any_http_origin(&self, command: &[String], error: &str) -> bool {
+        let is_partial = self.log[0].contains("--filter");
+        let is_version_0 = command.iter().any(|word| word == "protocol.version=0");
+        is_partial && is_version_0 && error.contains("error in object: unshallow")
     }
 }
 
