@@ -98,9 +98,7 @@ async fn git_prints_why_a_request_has_failed_and_a_lower_tier_gets_the_status() 
     eventually("the log has it", || async { std::fs::read_to_string(&log).unwrap().lines().any(is_failed_fetch) })
         .await;
     let metrics = get(node.http, "/-/metrics").await.unwrap().text();
-    let failures = metrics
-        .lines()
-        .find(|line| line.contains("http_requests_total") && line.contains("data") && line.contains("5xx"));
+    let failures = metrics.lines().find(|line| line.contains(r#"http_requests_total{kind="data",status="5xx"}"#));
     assert!(failures.unwrap().rsplit(' ').next().unwrap().parse::<u32>().unwrap() >= 4, "{failures:?}");
 }
 
