@@ -1,6 +1,6 @@
 # The binaries and clients that the parts of tests/long use. Each function returns quickly if its work is done.
 
-last_release=b75b71cf
+last_release=be81e8b2
 
 # Sets `program` to what we ship.
 build_program() {
