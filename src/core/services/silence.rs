@@ -3,6 +3,9 @@
 //! A host that has stepped aside may hold its former keys for as long as it hands over. One that declares itself paused is silent too,
 //! and its grace period counts from the last state that it has handed over.
 //!
+//! A new node has never seen the placement from before it joined. It derives that by leaving out the recent joiners, because a busy host
+//! may fall silent before it has moved any actor to them.
+//!
 //! Only the nodes that saw a host alive notice its silence. One that stops within the grace period passes its [`Testimony`] on.
 
 use std::{
@@ -19,7 +22,7 @@ use super::{
 };
 use crate::{
     core::{
-        membership::{Absence, MemberState, ServiceId},
+        membership::{Absence, Capability, MemberState, ServiceId},
         placement::Ring,
     },
     key::{Key, NodeName},
@@ -37,6 +40,8 @@ pub(crate) struct Silences {
     current: Arc<Group>,
     /// Recent groups with other hosts, and when each was replaced.
     earlier: Vec<(Duration, Arc<Group>)>,
+    /// The members that have joined recently, and when their actors began to move to them.
+    joiners: BTreeMap<NodeName, Duration>,
     /// The number of each host's latest claim.
     claims: BTreeMap<Participant, u64>,
     silent: BTreeMap<Participant, Silence>,
@@ -49,6 +54,17 @@ struct Silence {
     /// The placements by which it may hold a key.
     placements: Vec<Placement>,
     is_reported: bool,
+}
+
+impl Silence {
+    /// Adds the placements that this node has not witnessed. `ring` supplies the options.
+    fn add_placements(&mut self, placements: &BTreeSet<Hosts>, ring: &Ring) {
+        let known: BTreeSet<Hosts> = self.placements.iter().map(Placement::hosts).collect();
+        for hosts in placements.difference(&known) {
+            let ring = ring.with_members(hosts.iter().cloned());
+            self.placements.push(Placement::Inherited(hosts.clone(), Box::new(ring)));
+        }
+    }
 }
 
 /// The names and weights of the members that host an actor type.
@@ -90,6 +106,7 @@ impl Silences {
             grace,
             current,
             earlier: Vec::new(),
+            joiners: BTreeMap::new(),
             claims: BTreeMap::new(),
             silent: BTreeMap::new(),
             handovers: BTreeMap::new(),
@@ -175,11 +192,7 @@ impl Silences {
             placements: Vec::new(),
             is_reported: false,
         });
-        let known: BTreeSet<Hosts> = silence.placements.iter().map(Placement::hosts).collect();
-        for hosts in testimony.placements.difference(&known) {
-            let ring = self.current.view.ring().with_members(hosts.iter().cloned());
-            silence.placements.push(Placement::Inherited(hosts.clone(), Box::new(ring)));
-        }
+        silence.add_placements(&testimony.placements, self.current.view.ring());
     }
 
     /// Keeps the placements of a host that has returned. It may fall silent again before its keys have moved.
@@ -196,6 +209,7 @@ impl Silences {
 
     fn change_group(&mut self, now: Duration, group: &Arc<Group>) {
         let before = std::mem::replace(&mut self.current, group.clone());
+        self.note_joiners(now, &before);
         if before.has_same_owners(group) {
             return;
         }
@@ -215,8 +229,33 @@ impl Silences {
             let has_given_up = group.absent.contains_key(host);
             let awaited_until = self.handovers.get(host).copied().filter(|_| has_given_up).unwrap_or(now + self.grace);
             let placements = self.earlier.iter().map(|(_, group)| Placement::Witnessed(group.clone())).collect();
-            self.silent.insert(host.clone(), Silence { awaited_until, placements, is_reported: false });
+            let mut silence = Silence { awaited_until, placements, is_reported: false };
+            silence.add_placements(&self.placements_before_joins(), group.view.ring());
+            self.silent.insert(host.clone(), silence);
         }
+    }
+
+    /// Records the members that were still joining in the group `before`. No actor moves while its host is silent.
+    fn note_joiners(&mut self, now: Duration, before: &Group) {
+        if self.silent.values().any(|silence| !silence.is_reported) {
+            self.joiners.values_mut().for_each(|since| *since = now);
+        }
+        self.joiners.retain(|_, since| now < *since + MOVE_MAX);
+        for member in before.view.alive() {
+            if member.state == MemberState::Joining || member.capabilities.has(Capability::NEWCOMER) {
+                self.joiners.insert(member.name.clone(), now);
+            }
+        }
+    }
+
+    fn placements_before_joins(&self) -> BTreeSet<Hosts> {
+        let mut placements = BTreeSet::new();
+        for (_, group) in &self.earlier {
+            let established = group.all_hosts().filter(|host| !self.joiners.contains_key(&host.name));
+            placements.insert(Hosts::from_iter(established.map(|host| (host.name.clone(), host.weight))));
+        }
+        placements.remove(&Hosts::new());
+        placements
     }
 }
 
@@ -224,7 +263,7 @@ impl Silences {
 mod tests {
     use super::*;
     use crate::core::membership::{
-        MemberState::{Dead, Serving},
+        MemberState::{Dead, Joining, Serving},
         View,
     };
 
@@ -246,6 +285,27 @@ mod tests {
             let lost = silences.observe(Duration::from_secs(second), &group(state, announced));
             (silences.vote(&key), !lost.is_empty())
         })
+    }
+
+    /// Returns how many of 100 keys the new node `n0` awaits after each state of `n1`, which had all of them.
+    fn awaited_by_joiner<const N: usize>(changes: [(u64, MemberState); N]) -> [usize; N] {
+        let group = |own, old| {
+            let view = View::example(&[(own, "actor/a/1"), (old, "actor/a/1"), (own, "actor/a/1")]);
+            Arc::new(Group::new(view.into(), &ServiceId { name: "actor/a".to_owned(), version: 1 }))
+        };
+        let mut silences = Silences::new("actor/a".to_owned(), Duration::from_secs(15), group(Joining, Serving));
+        changes.map(|(second, state)| {
+            silences.observe(Duration::from_secs(second), &group(Serving, state));
+            let keys = (0..100).map(|number| Key::new(format!("{number}")).unwrap());
+            keys.filter(|key| silences.vote(key) == Vote::Awaited).count()
+        })
+    }
+
+    #[test]
+    fn a_new_node_awaits_the_keys_that_were_to_move_to_it() {
+        assert_eq!(awaited_by_joiner([(0, Serving), (1, Dead), (14, Serving), (20, Dead)]), [0, 100, 0, 100]);
+        let [_, after_the_moves] = awaited_by_joiner([(0, Serving), (20, Dead)]);
+        assert!((10..60).contains(&after_the_moves), "{after_the_moves}");
     }
 
     #[test]
