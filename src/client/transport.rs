@@ -158,6 +158,21 @@ impl PathTransport {
         self.shared.routing.tiers.id
     }
 
+    /// Returns whether a lower tier's request for `key` is worth waiting for.
+    ///
+    /// The check of a held key ends by itself if the origin is silent. The fetch of a mirror's key does not, but every member then probes
+    /// that key. Other cold requests are answered as soon as their origin answers, so the lower tier's own clock is right.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn progress(&self, key: &Key) -> provider::tier::Progress {
+        let Shared { context, lookup, routing, .. } = &*self.shared;
+        let is_held = !lookup.ready_holders(key).is_empty();
+        if is_held || (context.mount_of(key).is_some() && !routing.origins.is_silent(key)) {
+            provider::tier::Progress::Working
+        } else {
+            provider::tier::Progress::Failed
+        }
+    }
+
     /// The key that `path` belongs to, according to the provider; without a provider, the path
     /// itself.
     ///

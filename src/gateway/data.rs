@@ -155,6 +155,9 @@ async fn route(
         describe_client(principal, mount, key, request.extensions_mut());
     }
     joined(state).await?;
+    if request.extensions().get::<LowerTier>().is_some_and(|tier| tier.wants_progress) {
+        return Ok(state.transport.progress(key).to_response());
+    }
     if state.client_limits.limits_new_keys() {
         let refusal = QuotaRefusal::default();
         let quota = fetch_quota(state, &principal.caller, refusal.clone());

@@ -64,5 +64,7 @@ pub(crate) const TIER: HeaderName = HeaderName::from_static("x-datad-tier");
 pub(crate) const REASON: HeaderName = HeaderName::from_static("x-datad-reason");
 /// Marks an error that concerns only the requested key, and neither the lower tier's token nor its rate.
 pub(crate) const RELAYED: HeaderName = HeaderName::from_static("x-datad-relayed");
+/// In a lower tier's request, asks whether another request for this URL is worth waiting for. In the response, has the answer.
+pub(crate) const PROGRESS: HeaderName = HeaderName::from_static("x-datad-progress");
 /// The request header by which a lower tier asks for [`DIGEST`] of a file that no index lists.
 pub(crate) const WANT_DIGEST: HeaderName = HeaderName::from_static("x-datad-want-digest");

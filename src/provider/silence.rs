@@ -13,13 +13,22 @@ use futures::{
     stream::{self, BoxStream},
 };
 use http_body::{Frame, SizeHint};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 
 use super::body::{Body, BodyError, body};
 
 /// The clock of one call. Clones share it. By default it runs only while the node's HTTP client waits, so a slow disk does not count.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SilenceClock(Arc<Mutex<State>>);
+pub(crate) struct SilenceClock(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    state: Mutex<State>,
+    jumped: Notify,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -31,7 +40,8 @@ struct State {
 impl SilenceClock {
     /// Starts a clock that each byte resets, but that never stops. It also suits providers with a client of their own.
     pub(crate) fn continuous() -> Self {
-        Self(Arc::new(Mutex::new(State { since: Some(Instant::now()), is_continuous: true, has_waited: false })))
+        let state = State { since: Some(Instant::now()), is_continuous: true, has_waited: false };
+        Self(Arc::new(Inner { state: Mutex::new(state), jumped: Notify::new() }))
     }
 
     pub(crate) fn note_waiting(&self) {
@@ -50,14 +60,25 @@ impl SilenceClock {
         state.since = state.is_continuous.then(Instant::now);
     }
 
+    /// Corrects the start of the current silence, by what an upstream tier says about the real origin.
+    pub(crate) fn note_silent_since(&self, since: Instant) {
+        self.state().since = Some(since);
+        self.0.jumped.notify_waiters();
+    }
+
     pub(crate) fn elapsed(&self) -> Duration {
         self.state().since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Completes when the origin has been silent for `limit`. Cancel safe.
     pub(crate) async fn reaches(&self, limit: Duration) {
-        while self.elapsed() < limit {
-            sleep(limit.saturating_sub(self.elapsed())).await;
+        loop {
+            let jumped = self.0.jumped.notified();
+            let left = limit.saturating_sub(self.elapsed());
+            if left.is_zero() {
+                return;
+            }
+            let _ = timeout(left, jumped).await;
         }
     }
 
@@ -84,7 +105,7 @@ impl SilenceClock {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.state.lock().expect("no panic under this lock")
     }
 }
 

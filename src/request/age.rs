@@ -36,6 +36,7 @@ pub(super) fn of_version(shared: &Shared, key: &Key, version: DataVersion, mut m
         meta,
         confirmed: validated.or_else(|| version.age(now)).map(|age| confirmed(age, now)),
         is_fetched: false,
+        waited: Duration::ZERO,
     }
 }
 
@@ -48,7 +49,7 @@ pub(super) fn of_response(shared: &Shared, key: &Key, began: Instant, response: 
         let copy = of_version(shared, key, version, meta);
         // The wait for a fetch also ends if a holder returns with an old copy.
         let is_recent = version.is_dated() && copy.own() <= began.elapsed() + JUST_FETCHED;
-        return CopyAge { is_fetched: is_fetched && is_recent, ..copy };
+        return CopyAge { is_fetched: is_fetched && is_recent, waited: began.elapsed(), ..copy };
     }
     // It comes straight from the origin, or from an upstream tier that has stated its age.
     let age = headers.remove(AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok()).map(Duration::from_millis);
@@ -56,6 +57,7 @@ pub(super) fn of_response(shared: &Shared, key: &Key, began: Instant, response: 
         meta,
         confirmed: Some(confirmed(age.unwrap_or_default(), shared.context.world.unix_ms())),
         is_fetched: true,
+        waited: began.elapsed(),
     }
 }
 

@@ -271,7 +271,7 @@ impl OriginCheck {
         if needs_retry && !self.shared.routing.origins.has_failed(&self.subject()) && self.pace().await.is_ok() {
             (result, upstream) = self.call_provider(call).await;
         }
-        self.record(result.as_ref().err());
+        self.record(result.as_ref().err(), &upstream);
         let validation = match result {
             Ok(validation) => validation,
             Err(error) => {
@@ -307,7 +307,7 @@ impl OriginCheck {
         (result, upstream)
     }
 
-    fn record(&self, error: Option<&UpdateError>) {
+    fn record(&self, error: Option<&UpdateError>, upstream: &UpstreamAge) {
         let Self { shared, key, .. } = self;
         let origins = &shared.routing.origins;
         match error {
@@ -316,7 +316,10 @@ impl OriginCheck {
             Some(UpdateError::Unavailable(_)) => {}
             _ => origins.breaker().end_isolation(&self.subject()),
         }
-        origins.record(key, error);
+        match StaleReason::outage_of(upstream).filter(|_| error.is_none()) {
+            Some(reason) => origins.record_stale_upstream(key, reason),
+            None => origins.record(key, error),
+        }
         if matches!(error, Some(UpdateError::NotFound)) {
             origins.record_deleted(key);
             shared.ports.refresher.deleted(key.clone());

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::{origins::Origins, routing::Routing};
 use crate::{
-    core::router::{SILENCE_MAX, SUSPECT_AFTER, Subject},
+    core::router::{SILENCE_MAX, SUSPECT_AFTER, StaleReason, Subject},
     key::Key,
     provider::{Scope, UpdateError, silence::SilenceClock},
 };
@@ -197,7 +197,7 @@ async fn probe(routing: &Routing, key: &Key, cause: ProbeCause) {
     let clock = SilenceClock::continuous();
     let call = routing.tiers.origin_call(key, None).with_clock(clock.clone());
     let mut asked = pin!(call.run(AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind()));
-    let (result, _) = tokio::select! {
+    let (result, upstream) = tokio::select! {
         biased;
         ended = &mut asked => ended,
         () = clock.reaches(SILENCE_MAX) => {
@@ -217,7 +217,11 @@ async fn probe(routing: &Routing, key: &Key, cause: ProbeCause) {
             record_failed_probe(origins, key, cause, clock.elapsed())
         }
         _ => {
-            origins.record_response(&origin, key);
+            if StaleReason::outage_of(&upstream).is_some() {
+                origins.breaker().record_response(origins.context.uptime(), &origin, key);
+            } else {
+                origins.record_response(&origin, key);
+            }
             // The probe of a repository lists only one reference.
             if provider.scoped(key).is_none() {
                 origins.breaker().end_isolation(&(key.clone(), Scope::all()));

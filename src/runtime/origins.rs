@@ -104,10 +104,7 @@ impl Origins {
         match error {
             Some(error @ (UpdateError::Unavailable(_) | UpdateError::Loop(_))) => {
                 let reason = scoped.and_then(|scoped| scoped.hidden_cause(key)).unwrap_or_else(|| error.to_string());
-                let is_logged = self.health().record_failure(now, &origin, key, &reason);
-                if is_logged {
-                    warn!(origin, %key, reason, "the origin keeps failing; copies may be stale");
-                }
+                self.report_failure(&origin, key, &reason);
             }
             Some(UpdateError::NoRoom(_) | UpdateError::Failed(_) | UpdateError::Forbidden(_)) => {}
             _ => {
@@ -151,6 +148,22 @@ impl Origins {
         }
     }
 
+    /// Records that an upstream tier has answered a check, but could not ask the real origin. That is reported, but requests still wait.
+    pub(crate) fn record_stale_upstream(&self, key: &Key, reason: StaleReason) {
+        let now = self.context.uptime();
+        let origin = self.name_of(key);
+        self.backoff().record_response(now, &origin, key, None);
+        self.breaker().record_response(now, &origin, key);
+        self.report_failure(&origin, key, &stale_upstream(reason));
+    }
+
+    fn report_failure(&self, origin: &str, key: &Key, reason: &str) {
+        let is_logged = self.health().record_failure(self.context.uptime(), origin, key, reason);
+        if is_logged {
+            warn!(origin, %key, reason, "the origin keeps failing; copies may be stale");
+        }
+    }
+
     /// Ends the outage of `origin`.
     pub(super) fn record_response(&self, origin: &str, key: &Key) {
         self.health().record_response(origin);
@@ -166,6 +179,13 @@ impl Origins {
     /// Returns whether a fetch of `key` is not worth waiting for: it has failed here, and is not left to a node that reaches the origin.
     pub(crate) fn has_fetch_failed(&self, key: &Key) -> bool {
         self.has_failed(&(key.clone(), Scope::all())) && !self.is_cut_off(key)
+    }
+
+    /// Returns whether a fetch for `key` has probably failed by its silence. A mirror may fetch another key for it, such as its index.
+    pub(crate) fn is_silent(&self, key: &Key) -> bool {
+        let origin = self.name_of(key);
+        let has_any_failed = self.breaker().has_any_failed(self.context.uptime(), &origin);
+        (has_any_failed && !self.is_cut_off(key)) || self.has_fetch_failed(key)
     }
 
     /// Returns how long a request for an uncached `key` waits before it takes another way.
@@ -331,6 +351,10 @@ impl Origins {
     pub(crate) fn failing(&self) -> MutexGuard<'_, FailingKeys> {
         lock(&self.failing)
     }
+}
+
+pub(crate) fn stale_upstream(reason: StaleReason) -> String {
+    format!("the upstream tier has only a stale copy: {reason}")
 }
 
 /// Describes an [`UpdateError::Denied`] as a credentials problem, however the provider has worded it.

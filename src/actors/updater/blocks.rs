@@ -9,7 +9,7 @@ use crate::{
     core::{membership::Capability, registry::HolderState, router::StaleReason},
     key::Key,
     provider::{AskedAt, Block, Provider, UpdateContext, UpdateError, silence::SilenceClock, tier::OriginCall},
-    runtime::{blocks::FileChange, origin_watch::watch_fetch},
+    runtime::{blocks::FileChange, origin_watch::watch_fetch, origins::stale_upstream},
 };
 
 /// Returns a future that calls [`Provider::update`].
@@ -70,6 +70,6 @@ async fn call_provider(
     match stale.map(|label| StaleReason::from_label(label.as_bytes())) {
         None => result,
         Some(StaleReason::Deleted) => Err(UpdateError::NotFound),
-        Some(reason) => Err(UpdateError::Unavailable(format!("the upstream tier has only a stale copy: {reason}"))),
+        Some(reason) => Err(UpdateError::Unavailable(stale_upstream(reason))),
     }
 }

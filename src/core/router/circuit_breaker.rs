@@ -81,6 +81,12 @@ impl CircuitBreaker {
         now < circuit.open_until && (circuit.failed.len() == DOWN_KEYS || circuit.failed.contains(&subject.0))
     }
 
+    /// Returns whether some key of `origin` has failed, and nothing has responded since it fell silent.
+    pub(crate) fn has_any_failed(&self, now: Duration, origin: &str) -> bool {
+        let circuit = self.origins.get(&origin.to_owned(), now);
+        circuit.is_some_and(|circuit| now < circuit.open_until && !circuit.failed.is_empty())
+    }
+
     /// Records the failure of a request that has been `silent` for this long.
     pub(crate) fn record_failure(&mut self, now: Duration, origin: &str, subject: &Subject, silent: Duration) {
         if !self.record_silence(now, origin, &subject.0, silent) {

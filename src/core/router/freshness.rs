@@ -2,7 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::provider::expiry::{CacheMeta, Lifetime};
+use crate::provider::{
+    expiry::{CacheMeta, Lifetime},
+    tier::is_confirmed_within,
+};
 
 /// Up to this age, a copy that was fetched for a request satisfies any maximum age.
 pub(crate) const JUST_FETCHED: Duration = Duration::from_secs(1);
@@ -17,6 +20,8 @@ pub(crate) struct CopyAge {
     pub(crate) confirmed: Option<(Duration, SystemTime)>,
     /// Whether it was fetched for this request.
     pub(crate) is_fetched: bool,
+    /// How long the request has waited for that fetch, which is part of the copy's age.
+    pub(crate) waited: Duration,
 }
 
 impl CopyAge {
@@ -40,7 +45,8 @@ impl CopyAge {
 pub(crate) fn needs_validation(lifetime: Lifetime, limit: Option<Duration>, copy: &CopyAge) -> Option<Duration> {
     let max_age = copy.max_age(lifetime)?.min(limit.unwrap_or(Duration::MAX));
     // A copy from an upstream tier may be old although it has just been fetched.
-    let is_new = copy.is_fetched && (limit.is_none() || copy.own() <= JUST_FETCHED);
+    let was_fresh_on_arrival = is_confirmed_within(copy.own(), copy.waited.saturating_add(max_age));
+    let is_new = copy.is_fetched && (limit.is_none() || copy.own() <= JUST_FETCHED || was_fresh_on_arrival);
     let is_fresh = is_new || copy.confirmed.is_some_and(|(age, _)| age < max_age);
     (!is_fresh).then_some(max_age)
 }
@@ -100,7 +106,12 @@ mod tests {
             (Fixed(s(0)), None, Some(9), true, None),
             (Origin, Some(5), Some(9), true, Some(5)),
         ] {
-            let copy = CopyAge { meta, confirmed: age.map(|age| (s(age), SystemTime::UNIX_EPOCH)), is_fetched };
+            let copy = CopyAge {
+                meta,
+                confirmed: age.map(|age| (s(age), SystemTime::UNIX_EPOCH)),
+                is_fetched,
+                waited: Duration::ZERO,
+            };
             assert_eq!(needs_validation(lifetime, limit.map(s), &copy), expected.map(s), "{lifetime:?} {copy:?}");
         }
     }

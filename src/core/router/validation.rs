@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     core::updater::Ensured,
     key::NodeName,
-    provider::{DataVersion, REVOKED, UpdateError},
+    provider::{DataVersion, REVOKED, UpdateError, tier::UpstreamAge},
 };
 
 /// A holder's reply to a request to validate its copy.
@@ -67,6 +67,12 @@ impl StaleReason {
     pub(crate) fn from_label(label: &[u8]) -> Self {
         let others = [Self::Timeout, Self::RateLimited, Self::Denied, Self::Deleted, Self::Unchecked, Self::Revoked];
         others.into_iter().find(|reason| reason.label().as_bytes() == label).unwrap_or(Self::Unavailable)
+    }
+
+    /// Returns the reason of an upstream tier, if that is a failure of the real origin.
+    pub(crate) fn outage_of(upstream: &UpstreamAge) -> Option<Self> {
+        let reason = Self::from_label(upstream.stale.as_ref()?.as_bytes());
+        (!matches!(reason, Self::Deleted | Self::Unchecked)).then_some(reason)
     }
 
     /// Returns its name in headers and metrics.

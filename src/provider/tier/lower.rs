@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, request::Parts};
 
 use super::chain::{CDN_LOOP, Chain};
-use crate::provider::header_names::{AGE_MS, WANT_DIGEST};
+use crate::provider::header_names::{AGE_MS, PROGRESS, WANT_DIGEST};
 
 /// A request extension: the client is a node of a lower tier.
 #[derive(Debug, Clone, Default)]
@@ -13,13 +13,17 @@ pub(crate) struct LowerTier {
     pub(crate) chain: Chain,
     pub(crate) max_age: Option<Duration>,
     pub(crate) wants_digest: bool,
+    /// Whether it asks only for the [progress](super::Progress) of another request.
+    pub(crate) wants_progress: bool,
 }
 
 impl LowerTier {
     pub(crate) fn parse(headers: &HeaderMap) -> Option<Self> {
         let chain = Chain::parse(headers, &CDN_LOOP)?;
         let max_age = crate::provider::expiry::seconds(headers, "max-age");
-        Some(Self { chain, max_age, wants_digest: headers.contains_key(WANT_DIGEST) })
+        let wants_digest = headers.contains_key(WANT_DIGEST);
+        let wants_progress = headers.contains_key(PROGRESS);
+        Some(Self { chain, max_age, wants_digest, wants_progress })
     }
 
     pub(crate) fn of(request: &Parts) -> Option<&Self> {

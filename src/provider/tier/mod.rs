@@ -3,6 +3,7 @@
 //! ```text
 //!   lower tier                                     upstream tier
 //!    |-- CDN-Loop, Cache-Control: max-age ----------->| validates if its copy is older
+//!    |-- HEAD, X-Datad-Progress --------------------->| only during a long wait
 //!    |<-- X-Datad-Age-Ms, X-Datad-Validation ---------|
 //!    |<-- X-Datad-Tier; X-Datad-Reason, -Relayed -----| the last two with an error
 //! ```
@@ -17,6 +18,7 @@ mod chain;
 mod lower;
 mod mark;
 mod origin_call;
+mod progress;
 
 #[cfg(feature = "files")]
 pub(crate) use self::origin_call::LongQuery;
@@ -25,6 +27,7 @@ pub(crate) use self::{
     lower::{LowerTier, report_age},
     mark::{FailureCause, is_marked, is_relayed_limit, mark, relayed_limit, stated_cause},
     origin_call::{OriginCall, UpstreamAge, is_confirmed_within},
+    progress::Progress,
 };
 
 /// An extension of a redirect whose target may be a node of an upstream tier.

@@ -13,12 +13,18 @@ use url::Url;
 use super::{
     egress::{is_same_host, redirect_refusal},
     error::{host, is_denial},
+    progress::PlainHosts,
     transport::{Reach, Transport},
     upstreams::{UpstreamUrls, is_server_failure},
     wrong_content::is_substitute_page,
 };
 use crate::{
-    provider::{Body, UpdateError, deny::from_tier, header_names::DENIED, tier::OriginCall},
+    provider::{
+        Body, UpdateError,
+        deny::from_tier,
+        header_names::DENIED,
+        tier::{OriginCall, Progress},
+    },
     providers::credentials::OriginCredentials,
 };
 
@@ -54,6 +60,7 @@ pub(crate) struct OriginHttp {
     pub(crate) private_origins: bool,
     /// Shared by all clones.
     pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
+    pub(crate) plain_hosts: Arc<PlainHosts>,
 }
 
 impl OriginHttp {
@@ -158,8 +165,36 @@ impl OriginHttp {
     }
 
     async fn send_once(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
-        let is_origin = is_same_host(&self.origin, url);
         OriginCall::annotate(request.headers_mut(), (self.target != Target::File).then_some(Duration::ZERO));
+        let clock = OriginCall::clock();
+        clock.note_waiting();
+        let followed = self.plain_hosts.follow_progress(url, &clock, || Box::pin(self.ask_progress(url, &request)));
+        let mut response = tokio::select! {
+            biased;
+            response = self.transmit(url, &request) => response?,
+            never = followed, if is_same_host(&self.origin, url) => match never {},
+        };
+        clock.note_received();
+        self.plain_hosts.note_response(url, &response);
+        OriginCall::observe(response.headers_mut());
+        if response.status() == StatusCode::FORBIDDEN
+            && let Some(reason) = response.headers().get(DENIED)
+        {
+            return Err(UpdateError::Refused(from_tier(reason.to_str().unwrap_or_default())));
+        }
+        Ok(response.map(|content| clock.time_body(content)))
+    }
+
+    async fn ask_progress(&self, url: &Url, waiting: &Request<Bytes>) -> Result<HeaderMap, UpdateError> {
+        let mut query = request(Method::HEAD, waiting.headers().clone());
+        Progress::ask(query.headers_mut());
+        let (head, _) = self.transmit(url, &query).await?.into_parts();
+        Ok(head.headers)
+    }
+
+    /// Sends `request` to the host of `url`, or to the upstream node that stands in for it.
+    async fn transmit(&self, url: &Url, request: &Request<Bytes>) -> Result<Response<Body>, UpdateError> {
+        let is_origin = is_same_host(&self.origin, url);
         let attempt = |url: Url, reach: Reach| {
             let mut request = request.clone();
             request.extensions_mut().insert(reach);
@@ -169,21 +204,11 @@ impl OriginHttp {
                 self.transport.send(request).await
             }
         };
-        let clock = OriginCall::clock();
-        clock.note_waiting();
-        let mut response = match self.upstreams.load_full().filter(|nodes| is_origin && nodes.contains(url.as_str())) {
-            Some(nodes) => Box::pin(nodes.run(url, |url| attempt(url, Reach::Any), is_server_failure)).await?,
-            None if is_origin => attempt(url.clone(), self.reach.clone()).await?,
-            None => attempt(url.clone(), if self.private_origins { Reach::Any } else { Reach::Public }).await?,
-        };
-        clock.note_received();
-        OriginCall::observe(response.headers_mut());
-        if response.status() == StatusCode::FORBIDDEN
-            && let Some(reason) = response.headers().get(DENIED)
-        {
-            return Err(UpdateError::Refused(from_tier(reason.to_str().unwrap_or_default())));
+        match self.upstreams.load_full().filter(|nodes| is_origin && nodes.contains(url.as_str())) {
+            Some(nodes) => Box::pin(nodes.run(url, |url| attempt(url, Reach::Any), is_server_failure)).await,
+            None if is_origin => attempt(url.clone(), self.reach.clone()).await,
+            None => attempt(url.clone(), if self.private_origins { Reach::Any } else { Reach::Public }).await,
         }
-        Ok(response.map(|content| clock.time_body(content)))
     }
 
     /// Maps a URL on any upstream node to the origin's host.

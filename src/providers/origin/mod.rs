@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   tokens --> client: redirects, credentials, tiers --> transport --> pool: retries --> connections: HTTP/1.1, HTTP/2
-//!              (egress, upstreams, wrong_content)        (replaceable)                   (proxy, tls)
+//!              (egress, progress, upstreams, wrong_content) (replaceable)                   (proxy, tls)
 //! ```
 //!
 //! - **One client talks to HTTP origins** (`providers/origin/client.rs`), over a transport that the simulator replaces.
@@ -20,6 +20,7 @@ pub(super) mod egress;
 pub(super) mod error;
 pub(crate) mod identity;
 pub(super) mod pool;
+pub(super) mod progress;
 pub(super) mod proxy;
 mod shared_connection;
 pub(super) mod tls;

@@ -334,3 +334,75 @@ async fn a_mirror_can_refuse_stale_names_and_still_serves_digests() {
     hub.state().is_down = false;
     assert_eq!(pull(node, "app", "latest").await, digest);
 }
+
+/// An origin with the file `a`. Once `is_changed` is set, it has a new version, whose 25 bytes take a second each.
+async fn trickling(is_changed: Arc<AtomicBool>) -> Mock {
+    Mock::start(None, move |_| {
+        let bytes = stream::iter(0..25).then(|_| async {
+            sleep(seconds(1)).await;
+            Ok::<_, Infallible>("n")
+        });
+        let (tag, body) =
+            if is_changed.load(SeqCst) { ("\"2\"", Body::from_stream(bytes)) } else { ("\"1\"", "old".into()) };
+        Some(response(200, &[("etag", tag)], body))
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn lower_tiers_wait_while_their_upstream_downloads_a_new_version() {
+    let is_changed = Arc::new(AtomicBool::new(false));
+    let origin = trickling(is_changed.clone()).await;
+    let upper = Nodes::start(2, &origin.router, "files=URL max-age=1s").await;
+    let middle = Nodes::start(1, &upper.router(), "files=URL/files max-age=1s").await;
+    let lower = Nodes::start(1, &middle.router(), "files=URL/files max-age=1s").await;
+    assert_eq!(get(&lower.nodes[0], "/files/a").await.text(), "old");
+    lower.until_stored().await;
+    is_changed.store(true, SeqCst);
+    let found = get(&lower.nodes[0], "/files/a").await;
+    assert!(found.text() == "n".repeat(25) && !is_stale(&found), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lower_tier_waits_while_its_upstream_follows_slow_redirects_for_a_cold_key() {
+    let is_changed = Arc::new(AtomicBool::new(false));
+    let shared = is_changed.clone();
+    let origin = Mock::start(None, move |request| match (shared.load(SeqCst), request.head.uri.path()) {
+        (false, _) => Some(response(200, &[("etag", "\"1\"")], "old")),
+        (true, "/a") => Some(response(302, &[("location", "/b")], "")),
+        (true, _) => Some(response(200, &[("etag", "\"2\"")], "new")),
+    })
+    .await;
+    let delay = Delay::default();
+    let upper = Nodes::start(1, &delay.of(&origin.router), "files=URL max-age=1s").await;
+    let lower = Nodes::start(1, &upper.router(), "files=URL/files max-age=1s").await;
+    assert_eq!(get(&lower.nodes[0], "/files/a").await.text(), "old");
+    lower.until_stored().await;
+    upper.nodes[0].client.forget(&"files/a".parse().unwrap()).await.unwrap();
+    upper.until_stored().await;
+    is_changed.store(true, SeqCst);
+    delay.set("", 15);
+    let found = get(&lower.nodes[0], "/files/a").await;
+    assert!(found.text() == "new" && !is_stale(&found), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lower_tier_gives_its_copy_within_27_s_whatever_hangs() {
+    for (is_held, does_upstream_hang) in [(true, false), (false, false), (true, true)] {
+        let (_origin, origin_delay, upper) = expired(3, "npm=URL max-age=5s").await;
+        let upper_delay = Delay::default();
+        let lower = Nodes::start(1, &upper_delay.of(&upper.router()), "npm=URL/npm max-age=5s").await;
+        assert_eq!(get(&lower.nodes[0], "/npm/demo").await.status, 200);
+        if !is_held {
+            upper.nodes[0].client.forget(&"npm/demo".parse().unwrap()).await.unwrap();
+        }
+        sleep(seconds(10)).await;
+        let hanging = if does_upstream_hang { upper_delay } else { origin_delay };
+        hanging.set("", HANG);
+        let began = Instant::now();
+        let found = get(&lower.nodes[0], "/npm/demo").await;
+        let waited = began.elapsed().as_secs();
+        assert!(found.text().contains("1.0.0") && is_stale(&found), "{is_held} {does_upstream_hang}: {found:?}");
+        assert!((20..27).contains(&waited), "{is_held} {does_upstream_hang}: the paused clock advanced by {waited} s");
+    }
+}

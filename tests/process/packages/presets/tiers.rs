@@ -190,3 +190,23 @@ async fn an_update_ends_the_cached_absences_of_a_package_in_every_tier() {
         assert_eq!(pull(&tier.nodes[0], "app", tag).await, digest);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lower_tier_reports_that_its_upstream_is_stale() {
+    let origin = Registry::start().await;
+    let upper = Nodes::start(1, &origin.router, "npm=URL max-age=1s").await;
+    let lower = Nodes::start(1, &upper.router(), "npm=URL/npm max-age=1s").await;
+    let node = &lower.nodes[0];
+    origin.publish("demo", "1.0.0", "one");
+    assert_eq!(get(node, "/npm/demo").await.status, 200);
+    lower.until_stored().await;
+    origin.state().outage = Some(500);
+    assert_eq!(get(node, "/npm/demo").await.header("x-datad-validation"), "unavailable");
+    // The report outlasts the probes that the upstream answers from its copy.
+    tokio::time::sleep(Duration::from_secs(45)).await;
+    let problems = node.client.status().await.origin_problems;
+    assert!(problems.iter().any(|problem| problem.reason.contains("only a stale copy")), "{problems:?}");
+    origin.state().outage = None;
+    tokio::time::sleep(Duration::from_secs(45)).await;
+    assert_eq!(node.client.status().await.origin_problems, []);
+}
