@@ -31,6 +31,8 @@ pub(super) struct Entry {
     pub(super) reload: Option<Arc<Mutex<Reload>>>,
     /// Whether it stands in for a load that has failed or is slow. Never set in the store.
     pub(super) is_fallback: bool,
+    /// Whether it comes from a peer that sees another group, and so may lack an invalidation. Never set in the store.
+    pub(super) is_foreign: bool,
 }
 
 /// A value as its loader's node has encoded it.
@@ -55,6 +57,7 @@ impl Entry {
             original: None,
             reload: None,
             is_fallback: false,
+            is_foreign: false,
         }
     }
 

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     app::services::Retry,
     core::{
-        membership::Absence,
+        membership::{Absence, View},
         services::{Access, Group, Invalidated, Participant, Replay, Standing},
     },
     key::Key,
@@ -32,6 +32,10 @@ impl Local {
     pub(super) fn has_lease(&self, now: Instant) -> bool {
         let is_valid = |lease: &Lease| now < lease.until && Arc::ptr_eq(&lease.view, &self.shared().lookup.view.load());
         self.lease.load().as_deref().is_some_and(is_valid)
+    }
+
+    pub(super) fn has_lease_for(&self, view: &Arc<View>, now: Instant) -> bool {
+        self.lease.load().as_deref().is_some_and(|lease| now < lease.until && Arc::ptr_eq(&lease.view, view))
     }
 
     /// Waits briefly for a lease. Returns false if the local values must be bypassed, as they always are on an observer.

@@ -300,8 +300,16 @@ impl Local {
     /// Returns `None` if this node may not serve peers.
     pub(super) async fn admit(&self, reads_details: bool) -> Option<Arrival> {
         let at = Instant::now();
-        let has_lease = self.has_lease(at) || self.acquire_lease().boxed().await;
-        has_lease.then(|| Arrival { at, group: self.group().digest, reads_details, codec: self.codec })
+        loop {
+            // The reply must name the group for which the lease was earned.
+            let group = self.group();
+            if self.has_lease_for(&group.view, Instant::now()) {
+                return Some(Arrival { at, group: group.digest, reads_details, codec: self.codec });
+            }
+            if !self.acquire_lease().boxed().await {
+                return None;
+            }
+        }
     }
 }
 

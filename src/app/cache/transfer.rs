@@ -60,7 +60,8 @@ impl Arrival {
         Some(Found::Entry {
             value,
             age: entry.age(now),
-            group: self.group,
+            // A digest of no group keeps the receiver from storing it, too.
+            group: if entry.is_foreign { !self.group } else { self.group },
             details: self.reads_details.then_some(details),
         })
     }
@@ -82,10 +83,11 @@ impl Local {
             age_when_received: age.saturating_add(in_transit.unwrap_or_default()),
             original: original.flatten().map(Arc::new),
             is_fallback,
+            is_foreign: group != self.group().digest,
             ..Entry::new(value, &bytes, ttl, default_ttl)
         };
         let entry = self.weighed(entry, bytes.len());
-        if let Some(ticket) = ticket.filter(|_| group == self.group().digest) {
+        if let Some(ticket) = ticket.filter(|_| !entry.is_foreign) {
             self.insert(ticket, &entry);
         }
         Some(entry)
