@@ -37,6 +37,7 @@ pub struct NodeBuilder {
     services: Vec<Box<dyn Service>>,
     resources: http::Extensions,
     handoff_timeout: Duration,
+    has_shared_stores: bool,
     grace_period: Duration,
     is_hosting: bool,
     clients: LazyClients,
@@ -61,6 +62,7 @@ impl NodeBuilder {
             resources: http::Extensions::new(),
             clients: LazyClients::default(),
             handoff_timeout: Node::HANDOFF_TIMEOUT,
+            has_shared_stores: false,
             grace_period: Node::GRACE_PERIOD,
             is_hosting: true,
             world: None,
@@ -173,6 +175,14 @@ impl NodeBuilder {
     #[must_use]
     pub fn handoff_timeout(mut self, timeout: Duration) -> Self {
         self.handoff_timeout = timeout;
+        self
+    }
+
+    /// Declares that other clusters host this node's durable types on the same stores on purpose. `doctor` then reports them as a
+    /// note instead of a warning. Default false.
+    #[must_use]
+    pub fn shared_stores(mut self, is_intended: bool) -> Self {
+        self.has_shared_stores = is_intended;
         self
     }
 
@@ -334,6 +344,7 @@ impl NodeBuilder {
             supervisor,
             waits,
             handoff_timeout: self.handoff_timeout,
+            has_shared_stores: self.has_shared_stores,
             grace_period: self.grace_period,
             resources: Arc::new(self.resources),
         };

@@ -56,6 +56,7 @@ impl Env<'_> {
         config.listen = listen.unwrap_or(default_address);
         config.dual_stack = listen.is_none();
         let builder = Node::builder(self.name()?).config(config).credentials(Credentials::ClusterKey(key));
+        let builder = builder.shared_stores(self.read("DATAD_SHARED_STORES", str::parse)?.unwrap_or(false));
         Ok(self.raw("DATAD_DATA").into_iter().fold(builder, NodeBuilder::data_folder))
     }
 

@@ -1,4 +1,5 @@
 //! A PostgreSQL server for one test, on a socket in a temporary folder. A benchmark uses it too.
+//! `POSTGRES_PROGRAMS` names the folder with the programs of another version than Debian's.
 
 use std::{
     os::unix::process::CommandExt,
@@ -25,12 +26,7 @@ impl Postgres {
 
     /// Returns a server that has only its folder. The port is also part of the socket's name.
     pub(crate) fn without_data(port: u16) -> Self {
-        let versions = std::fs::read_dir("/usr/lib/postgresql").expect("tests/run installs PostgreSQL");
-        let programs = versions
-            .map(|entry| entry.unwrap().path().join("bin"))
-            .filter(|folder| folder.join("initdb").exists())
-            .max()
-            .unwrap();
+        let programs = std::env::var_os("POSTGRES_PROGRAMS").map_or_else(newest_installed, PathBuf::from);
         let server = Self { folder: tempfile::tempdir_in("/tmp").unwrap(), programs, port };
         if rustix::process::geteuid().is_root() {
             std::os::unix::fs::chown(server.path(), Some(NOBODY), Some(NOBODY)).unwrap();
@@ -57,6 +53,14 @@ impl Postgres {
         self.run("pg_ctl", &["restart", "--log=log", "--mode=immediate"]);
     }
 
+    pub(crate) fn log(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.path().join("log")).unwrap()).into_owned()
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.path().join("data/postmaster.pid").exists()
+    }
+
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
     }
@@ -80,6 +84,14 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        self.run("pg_ctl", &["stop", "--mode=immediate"]);
+        if self.is_running() {
+            self.run("pg_ctl", &["stop", "--mode=immediate"]);
+        }
     }
+}
+
+fn newest_installed() -> PathBuf {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").expect("tests/run installs PostgreSQL");
+    let folders = versions.map(|entry| entry.unwrap().path().join("bin"));
+    folders.filter(|folder| folder.join("initdb").exists()).max().unwrap()
 }

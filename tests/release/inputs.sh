@@ -2,7 +2,7 @@
 
 # These run no test of the workspace, so the correction of one does not repeat them.
 without_rust_tests=(program ecosystems rolling gateway artifacts kubernetes pods soak workflows tiers field advisories builds platforms semver
-  installs bugs histories scenarios)
+  sqlx installs bugs histories scenarios)
 with_field_test=(upgrade old-upgrades pods soak workflows tiers field)
 # These run only the shipped program.
 without_simulator=(program ecosystems rolling gateway artifacts kubernetes soak workflows tiers field advisories)

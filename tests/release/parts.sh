@@ -397,3 +397,43 @@ build-times() {
     rm -rf target/clean
   done
 }
+
+# The tests of the stores on the oldest and the newest PostgreSQL that the manual names, and three minutes without a standby.
+postgres() {
+  build_tests
+  # The server runs as nobody, who may not reach the checkout.
+  local servers=/var/tmp/datad-postgres
+  for version in 12 18; do
+    [ -x "$servers/$version/bin/initdb" ] ||
+      micromamba create --quiet --yes --always-copy --prefix "$servers/$version" --channel conda-forge "postgresql=$version"
+    POSTGRES_PROGRAMS=$servers/$version/bin run_tests default -E 'binary(embed) & (test(/^stores::/) | test(postgres))'
+  done
+  ignored_tests 'test(a_thousand_actors_leave_few_sessions)'
+}
+
+# The suite for stores passes on SQLite beside sqlx. Its 0.8 needs the oldest rusqlite that we accept; tests/run has the newest.
+sqlx() {
+  local folder=$PWD/target/sqlx
+  mkdir -p "$folder/src"
+  cp tests/fixtures/beside_sqlx.rs "$folder/src/main.rs"
+  for version in 0.8 0.9; do
+    cat >"$folder/Cargo.toml" <<EOF
+[package]
+name = "beside-sqlx"
+edition = "2024"
+
+[dependencies]
+datad-gossip = { path = "$PWD", default-features = false, features = ["sqlite"] }
+sqlx = { version = "$version", features = ["postgres", "runtime-tokio"] }
+tempfile = "3"
+tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+
+[profile.dev]
+debug = false
+
+[workspace]
+EOF
+    rm -f "$folder/Cargo.lock"
+    cargo run --quiet --manifest-path "$folder/Cargo.toml"
+  done
+}

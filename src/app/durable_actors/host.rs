@@ -27,7 +27,7 @@ use crate::{
     client::Client,
     core::{
         membership::MemberState,
-        services::{Group, IdleTable, Rivalry, backlog::Backlog, deliveries::Deliveries},
+        services::{Group, IdleTable, Rivalry, backlog::Backlog, deliveries::Deliveries, neighbours::Neighbours},
     },
     key::Key,
     runtime::Shared,
@@ -43,6 +43,7 @@ pub(super) struct Host {
     pub(super) meter: Arc<Meter>,
     deliveries: Mutex<Deliveries>,
     backlog: Mutex<Backlog>,
+    neighbours: Mutex<Neighbours>,
     pub(super) intake: Arc<Intake>,
     pub(super) warnings: Warnings,
     /// Notified when the last instance has ended.
@@ -114,6 +115,7 @@ impl Host {
             meter: Meter::new(home.shared.clone()),
             deliveries: Mutex::default(),
             backlog: Mutex::default(),
+            neighbours: Mutex::default(),
             intake: Intake::new(home.shared.clone(), name),
             group: CurrentGroup::new(&home.shared, settings.protocol.service_id()),
             warnings: Warnings::default(),
@@ -212,6 +214,10 @@ impl Host {
 
     pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {
         self.backlog.lock().expect("no panic under this lock")
+    }
+
+    pub(super) fn neighbours(&self) -> MutexGuard<'_, Neighbours> {
+        self.neighbours.lock().expect("no panic under this lock")
     }
 
     pub(super) fn group(&self) -> Arc<Group> {

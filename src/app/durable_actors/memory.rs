@@ -35,6 +35,7 @@ pub struct MemoryStore {
 struct Tables {
     states: BTreeMap<StateId, Stored>,
     messages: MessageTables,
+    heartbeats: BTreeMap<StateId, Bytes>,
 }
 
 impl Default for MemoryStore {
@@ -74,6 +75,10 @@ impl Store for MemoryStore {
 
     fn messages(&self) -> Option<&dyn MessageStore> {
         Some(self)
+    }
+
+    async fn swap_heartbeat(&self, id: &StateId, record: Bytes) -> Result<Option<Bytes>, BoxError> {
+        Ok(self.tables().heartbeats.insert(id.clone(), record))
     }
 
     async fn identity(&self) -> Result<Option<String>, BoxError> {

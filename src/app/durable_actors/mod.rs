@@ -15,6 +15,7 @@
 // | `report` | what operators see |
 // | `moves` | who runs an actor while the hosts change |
 // | `monitor` | requests to the store, and whether that works |
+// | `neighbours` | who else uses the store |
 // | `memory`, `sqlite`, `postgres` | our stores |
 
 mod admit;
@@ -28,6 +29,7 @@ mod listing;
 mod memory;
 mod monitor;
 mod moves;
+mod neighbours;
 mod outbox;
 #[cfg(feature = "postgres")]
 mod postgres;

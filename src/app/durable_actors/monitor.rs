@@ -208,6 +208,11 @@ impl Monitor {
         self.extension()
     }
 
+    /// Returns the store for requests that must not count for its health.
+    pub(super) fn store(&self) -> &dyn Store {
+        &*self.store
+    }
+
     pub(super) fn identity(&self) -> Option<u64> {
         self.status().report.identity
     }

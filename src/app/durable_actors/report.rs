@@ -74,6 +74,10 @@ impl Host {
     fn durable_report(&self) -> DurableReport {
         let now = self.shared().context.uptime();
         let late = self.backlog().report(now);
-        self.monitor.report(now, late)
+        let mut report = self.monitor.report(now, late);
+        let neighbours = self.neighbours();
+        report.second_cluster = neighbours.second_cluster(now, self.home.has_shared_stores);
+        report.old_snapshot = neighbours.old_snapshot(now);
+        report
     }
 }

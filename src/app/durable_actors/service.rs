@@ -89,6 +89,7 @@ impl Service for DurableType {
                 host.keep_polling(),
                 host.keep_measuring_queues(),
                 host.keep_expiring_outcomes(),
+                host.keep_watching_neighbours(),
                 host.monitor.keep_checking()
             );
         });

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 
+pub(super) use crate::core::services::neighbours::OldestSnapshot;
 use crate::{
     core::services::{
         change::{Change, MessageId, QueueId},
@@ -105,6 +106,21 @@ pub trait Store: Send + Sync + 'static {
     fn messages(&self) -> Option<&dyn MessageStore> {
         None
     }
+
+    /// Replaces the record of `id`, which is no actor, and returns the former one. Hosts notice a second cluster by that. The write
+    /// need not be durable, and should wait for nothing. The default stores nothing. A wrapper has to pass this on.
+    ///
+    /// # Errors
+    /// The database cannot be written. That has no other effect.
+    async fn swap_heartbeat(&self, _id: &StateId, _record: Bytes) -> Result<Option<Bytes>, BoxError> {
+        Ok(None)
+    }
+
+    /// Returns the transaction that keeps the database from removing dead rows.
+    #[doc(hidden)]
+    async fn oldest_snapshot(&self) -> Result<Option<OldestSnapshot>, BoxError> {
+        Ok(None)
+    }
 }
 
 #[async_trait]
@@ -131,6 +147,14 @@ impl<S: Store + ?Sized> Store for Arc<S> {
 
     fn messages(&self) -> Option<&dyn MessageStore> {
         (**self).messages()
+    }
+
+    async fn swap_heartbeat(&self, id: &StateId, record: Bytes) -> Result<Option<Bytes>, BoxError> {
+        (**self).swap_heartbeat(id, record).await
+    }
+
+    async fn oldest_snapshot(&self) -> Result<Option<OldestSnapshot>, BoxError> {
+        (**self).oldest_snapshot().await
     }
 }
 

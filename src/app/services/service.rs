@@ -35,6 +35,8 @@ pub(crate) struct Home {
     pub(crate) supervisor: ActorCell,
     pub(crate) waits: Arc<deadlock::Waits>,
     pub(crate) handoff_timeout: Duration,
+    /// See [`NodeBuilder::shared_stores`](crate::NodeBuilder::shared_stores).
+    pub(crate) has_shared_stores: bool,
     pub(crate) grace_period: Duration,
     /// The application's own values, each in an `Arc`.
     pub(crate) resources: Arc<http::Extensions>,

@@ -26,6 +26,8 @@ const SHORT_QUEUE: u64 = 5;
 const LONG_WAIT: Duration = Duration::from_secs(1);
 /// A due message is late after this time. A failover takes less.
 const LATE_AFTER: Duration = Duration::from_secs(10);
+/// A snapshot that keeps dead rows is a note until it has this age.
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long a failure is reported, and how long lost state is a warning.
 const RECENT: Duration = Duration::from_secs(600);
 /// How long lost state is a note.
@@ -48,6 +50,7 @@ pub(crate) fn diagnose_app(view: &View, reports: &BTreeMap<NodeName, AppReport>)
         }
     }
     let mut findings = stores::diagnose(view, |node, name| outage_text(reports.get(node)?, name));
+    findings.extend(old_snapshot(reports));
     for (name, reports) in caches {
         findings.extend([failing_loader(name, &reports), blocked_loader(name, &reports)].into_iter().flatten());
     }
@@ -69,6 +72,7 @@ fn diagnose_type(name: &str, reports: &Reports<'_, ActorReport>) -> Vec<Finding>
     if findings.iter().all(|finding| finding.severity == Severity::Note) {
         findings.extend(late_message(name, &durable));
     }
+    findings.extend(second_cluster(name, &durable));
     findings.extend(lost_state(name, reports));
     findings.extend(dead_host(name, reports));
     findings
@@ -122,6 +126,38 @@ fn failing_poll(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Find
     let message = format!("{node} has been unable to read the messages and timers of {name} for {duration}{cause}");
     let advice = "they wait until it can; check the rights and locks on the table of messages";
     Some(Finding { severity: Severity::Error, kind: "message_poll_failing", node: Some(node.clone()), message, advice })
+}
+
+fn second_cluster(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let (node, second) = reports.iter().find_map(|(node, durable)| Some((*node, durable.second_cluster.as_ref()?)))?;
+    let cluster = match &second.name {
+        Some(cluster) => format!("another cluster, named {},", printable(cluster)),
+        None => "another cluster, which has no name,".to_owned(),
+    };
+    let message = format!("{cluster} also hosts {name} on this store, such as on its node {}", printable(&second.node));
+    let severity = if second.is_intended { Severity::Note } else { Severity::Warning };
+    let advice = "it handles some of this cluster's messages and timers; give it a database of its own, \
+        or set DATAD_SHARED_STORES=true if that is intended";
+    Some(Finding { severity, kind: "second_cluster", node: Some(node.clone()), message, advice })
+}
+
+/// Names only the oldest one, because the types usually share a database.
+fn old_snapshot(reports: &BTreeMap<NodeName, AppReport>) -> Option<Finding> {
+    let actors = reports.iter().flat_map(|(node, report)| report.actors.iter().map(move |actor| (node, actor)));
+    let snapshots =
+        actors.filter_map(|(node, actor)| Some((node, actor, actor.durable.as_ref()?.old_snapshot.as_ref()?)));
+    let (node, actor, snapshot) = snapshots.max_by_key(|(_, _, snapshot)| snapshot.age)?;
+    let holder = snapshot.holder.as_deref().map_or_else(|| "a transaction".to_owned(), printable);
+    let message = format!(
+        "{holder} has held a snapshot of the store of {} for at least {}, and its tables have {} dead rows{}",
+        actor.name,
+        time(snapshot.age),
+        snapshot.dead_rows,
+        hint(snapshot.holder.as_deref())
+    );
+    let severity = if snapshot.age < SNAPSHOT_AGE_MAX { Severity::Note } else { Severity::Warning };
+    let advice = "saves and deliveries slow down until it ends; end it, or take backups from a standby without hot_standby_feedback";
+    Some(Finding { severity, kind: "old_snapshot", node: Some(node.clone()), message, advice })
 }
 
 fn failing_start(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {

@@ -11,6 +11,7 @@
 //! | `deliveries` | which of their messages are delivered next |
 //! | `reach` | whether a message can be delivered at all |
 //! | `stores` | which nodes have a store that may be used |
+//! | `neighbours` | whether a second cluster or an old snapshot uses that store too |
 //! | `rivalry` | what the hosts of durable actors do while some of them seem dead |
 //! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
@@ -29,6 +30,7 @@ mod idle;
 mod key_log;
 mod lease;
 pub(crate) mod message_tables;
+pub(crate) mod neighbours;
 pub(crate) mod reach;
 mod reload;
 pub(crate) mod report;

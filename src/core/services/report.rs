@@ -89,6 +89,28 @@ pub(crate) struct DurableReport {
     pub(crate) stuck_messages: u64,
     /// The oldest of those.
     pub(crate) stuck: Option<StuckMessage>,
+    pub(crate) second_cluster: Option<SecondCluster>,
+    pub(crate) old_snapshot: Option<OldSnapshot>,
+}
+
+/// Another cluster that hosts the same type on the same store.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SecondCluster {
+    pub(crate) name: Option<String>,
+    /// One of its hosts.
+    pub(crate) node: String,
+    /// Whether the reporting node has declared that.
+    pub(crate) is_intended: bool,
+}
+
+/// A transaction that keeps the store's database from removing dead rows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct OldSnapshot {
+    pub(crate) holder: Option<String>,
+    pub(crate) age: Duration,
+    pub(crate) dead_rows: u64,
 }
 
 /// The latest failure of some kind.
@@ -173,6 +195,9 @@ impl DurableReport {
         self.oldest_due.iter_mut().for_each(Waiting::redact);
         if let Some(outage) = self.outage.as_mut().filter(|outage| outage.is_private) {
             outage.error = None;
+        }
+        if let Some(snapshot) = &mut self.old_snapshot {
+            snapshot.holder = None;
         }
         if let Some(stuck) = &mut self.stuck {
             *stuck = StuckMessage { age: stuck.age, failures: stuck.failures, ..StuckMessage::default() };

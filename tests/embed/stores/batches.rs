@@ -145,7 +145,7 @@ async fn a_lost_reply_is_unknown_for_the_whole_batch(server: &Postgres) {
 async fn overlapping_batches_count_each_write_once(server: &Postgres) {
     let url = format!("{} options='-c default_transaction_isolation=serializable'", server.url());
     race_for_counters([(); 4].map(|()| PostgresStore::connect_lazy(&url).unwrap())).await;
-    assert!(!std::fs::read_to_string(server.path().join("log")).unwrap().contains("deadlock"));
+    assert!(!server.log().contains("deadlock"));
 }
 
 /// The statistics are those of an empty table, and the connection has run its statements on that.

@@ -51,17 +51,18 @@ async fn locked_tables_and_dead_connections_have_bounded_effects() {
     let pooler_url = pooler.url("pooled");
     PostgresStore::connect(&server.url()).await.unwrap();
     tokio::join!(
-        abandoned_statements_are_cancelled(&direct, &direct),
-        abandoned_statements_are_cancelled(&pooler_url, &pooled),
+        the_server_ends_abandoned_statements(&direct, &direct),
+        the_server_ends_abandoned_statements(&pooler_url, &pooled),
         the_server_ends_a_blocked_write_while_reads_go_on(&patient),
         impatient_callers_use_a_bounded_number_of_connections(&crowded),
         one_dead_connection_condemns_the_others(&server),
+        dead_connections_are_replaced_while_all_writes_are_unanswered(&server),
+        a_paused_node_loses_its_row_locks(&server),
     );
-    let log = std::fs::read_to_string(server.path().join("log")).unwrap();
-    assert_eq!(log.matches("due to statement timeout").count(), 1, "all others must be cancelled before that");
+    assert!(!server.log().contains("due to user request"), "a cancellation could end the wait for a standby");
 }
 
-async fn abandoned_statements_are_cancelled(store_url: &str, direct_url: &str) {
+async fn the_server_ends_abandoned_statements(store_url: &str, direct_url: &str) {
     let holder = client(direct_url).await;
     let observer = client(direct_url).await;
     for (number, store) in both_kinds(store_url).await.into_iter().enumerate() {
@@ -135,6 +136,46 @@ async fn one_dead_connection_condemns_the_others(server: &Postgres) {
         }
     });
     join_all(checks).await;
+}
+
+async fn dead_connections_are_replaced_while_all_writes_are_unanswered(server: &Postgres) {
+    let url = database(server, "failover").await;
+    let relay = Relay::start(server).await;
+    let store = PostgresStore::connect(&relay.url("failover")).await.unwrap();
+    let holder = client(&url).await;
+    let observer = client(&url).await;
+    holder.batch_execute("BEGIN; LOCK TABLE datad_actors").await.unwrap();
+    let mut saves = JoinSet::new();
+    for number in 0..4 {
+        let store = store.clone();
+        saves.spawn(async move { store.save(&id(number), 0, "x".into()).await });
+        eventually("it waits", || async { blocked(&observer).await > number }).await;
+    }
+    relay.silence();
+    holder.batch_execute("COMMIT").await.unwrap();
+    assert_eq!(store.save(&id("later"), 0, "x".into()).await.unwrap(), 1);
+    for result in saves.join_all().await {
+        assert!(matches!(result, Err(SaveError::Unknown(_))), "{result:?}");
+    }
+}
+
+async fn a_paused_node_loses_its_row_locks(server: &Postgres) {
+    let url = database(server, "paused").await;
+    let healthy = PostgresStore::connect(&url).await.unwrap();
+    let relay = Relay::start(server).await;
+    let paused = PostgresStore::with_pool(pool(&relay.url("paused"))).await.unwrap();
+    let observer = client(&url).await;
+    let id = id("contested");
+    healthy.save(&id, 0, "x".into()).await.unwrap();
+    relay.withhold_next_commit();
+    let takeover = async {
+        let holders = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'paused' AND backend_xid IS NOT NULL";
+        eventually("the row is locked", || async { count(&observer, holders).await == 1 }).await;
+        healthy.save(&id, 1, "healthy".into()).await.unwrap();
+    };
+    let (withheld, ()) = tokio::join!(paused.save(&id, 1, "paused".into()), takeover);
+    assert!(withheld.is_err());
+    assert_eq!(healthy.load(&id).await.unwrap(), stored(2, "healthy"));
 }
 
 #[test]

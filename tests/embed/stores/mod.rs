@@ -4,11 +4,13 @@
 
 mod batches;
 mod connections;
+mod neighbours;
 mod released;
 pub(crate) mod servers;
 mod setup;
 mod sqlite;
 mod standby;
+mod synchronous;
 mod tls;
 
 use std::{fmt::Debug, sync::Arc};

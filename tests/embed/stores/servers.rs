@@ -54,18 +54,23 @@ pub(super) fn pool(url: &str) -> Pool {
     Pool::builder(Manager::new(url.parse().unwrap(), NoTls)).max_size(16).build().unwrap()
 }
 
-/// PgBouncer in transaction mode, with three connections to the server.
+/// PgBouncer in transaction mode.
 pub(super) struct PgBouncer {
     process: Child,
     folder: PathBuf,
 }
 
 impl PgBouncer {
+    /// Starts it with three connections to the server, so that its clients have to share them.
     pub(super) async fn start(server: &Postgres) -> Self {
+        Self::with_pool_size(server, 3).await
+    }
+
+    pub(super) async fn with_pool_size(server: &Postgres, size: usize) -> Self {
         let folder = server.path().display();
         let settings = format!(
             "[databases]\n* = host={folder} user=test\n[pgbouncer]\nlisten_port = 6432\nunix_socket_dir = {folder}\n\
-             auth_type = any\npool_mode = transaction\ndefault_pool_size = 3\nserver_round_robin = 1\n"
+             auth_type = any\npool_mode = transaction\ndefault_pool_size = {size}\nserver_round_robin = 1\n"
         );
         std::fs::write(server.path().join("pgbouncer.ini"), settings).unwrap();
         let mut command = server.command(Path::new("/usr/sbin/pgbouncer"));
@@ -102,6 +107,8 @@ struct RelayFaults {
     silent_below: AtomicUsize,
     /// The next reply to a write closes its connection instead of arriving.
     loses_reply: AtomicBool,
+    /// The next connection that sends `COMMIT` falls silent right before that message.
+    withholds_commit: AtomicBool,
 }
 
 impl Relay {
@@ -124,6 +131,10 @@ impl Relay {
 
     pub(super) fn lose_next_reply_to_a_write(&self) {
         self.faults.loses_reply.store(true, SeqCst);
+    }
+
+    pub(super) fn withhold_next_commit(&self) {
+        self.faults.withholds_commit.store(true, SeqCst);
     }
 }
 
@@ -148,6 +159,7 @@ async fn forward(
     number: usize,
     faults: Arc<RelayFaults>,
 ) -> std::io::Result<()> {
+    const COMMIT: &[u8] = b"Q\0\0\0\x0bCOMMIT\0";
     client.set_nodelay(true)?;
     loop {
         let mut request = Vec::with_capacity(1 << 16);
@@ -162,6 +174,11 @@ async fn forward(
         let confirms_write = reply.windows(6).any(|bytes| bytes == b"INSERT");
         if length == 0 || (confirms_write && faults.loses_reply.swap(false, SeqCst)) {
             return Ok(());
+        }
+        let commit = request.windows(COMMIT.len()).position(|bytes| bytes == COMMIT);
+        if let Some(start) = commit.filter(|_| faults.withholds_commit.swap(false, SeqCst)) {
+            server.write_all(&request[..start]).await?;
+            std::future::pending::<()>().await;
         }
         server.write_all(&request).await?;
         client.write_all(&reply).await?;

@@ -5,10 +5,10 @@ use tokio::net::TcpListener;
 
 use super::{
     assert_conflict, assert_fails, assert_not_applied, id, probe,
-    servers::{PgBouncer, client, count, execute, pool},
+    servers::{PgBouncer, execute, pool},
     stored,
 };
-use crate::{common::eventually, postgres::Postgres};
+use crate::postgres::Postgres;
 
 #[tokio::test]
 async fn stores_use_only_the_primary_and_follow_a_failover() {
@@ -55,20 +55,4 @@ async fn stores_use_only_the_primary_and_follow_a_failover() {
 
     let unrelated = Postgres::start();
     assert_ne!(PostgresStore::connect(&unrelated.url()).await.unwrap().identity().await.unwrap(), identity);
-    a_write_that_waits_for_a_synchronous_standby_is_cancelled(&unrelated).await;
-}
-
-/// The statement timeout does not end this wait.
-async fn a_write_that_waits_for_a_synchronous_standby_is_cancelled(server: &Postgres) {
-    execute(&server.url(), "ALTER SYSTEM SET synchronous_standby_names = absent").await;
-    server.crash();
-    let store = PostgresStore::connect(&server.url()).await.unwrap();
-    let observer = client(&server.url()).await;
-    let waiting = async || count(&observer, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await;
-    let id = id("unreplicated");
-    tokio::select! {
-        result = store.save(&id, 0, "x".into()) => panic!("{result:?}"),
-        () = eventually("the write waits", || async { waiting().await == 1 }) => {}
-    }
-    eventually("it has ended", || async { waiting().await == 0 }).await;
 }

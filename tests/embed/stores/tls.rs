@@ -99,7 +99,8 @@ async fn a_direct_connection_with_tls_prepares_its_statements(server: &Postgres,
     let url = format!("postgres://encrypted:secret@127.0.0.1:{port}/postgres?sslmode=require");
     let store = PostgresStore::connect(&url).await.unwrap();
     store.save(&id(1), 0, "x".into()).await.unwrap();
-    let executed = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'encrypted' AND query LIKE '%PREPARE%'";
+    // In a shared session, the last command would be `COMMIT`.
+    let executed = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'encrypted' AND query LIKE 'INSERT%'";
     assert!(count(&client(&server.url()).await, executed).await > 0);
 }
 

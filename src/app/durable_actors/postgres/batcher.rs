@@ -4,24 +4,20 @@
 //! A batch is formed only when it has a connection, and nothing joins it later. So a read sees every write that returned before it
 //! was called, and a write that was dropped while it waited is never sent.
 
-use std::{
-    collections::VecDeque,
-    hash::{BuildHasher, RandomState},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use deadpool_postgres::tokio_postgres::{self, SimpleQueryMessage};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{Instant, sleep, sleep_until, timeout},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    time::timeout,
 };
 
 use super::{
     failure::Failure,
     pool::{Connection, ConnectionPool, Ping},
     queue::{QueuedCall, ReplyPort, take_batch},
-    statements::{self, REPLY_TIMEOUT, Request, Statement},
+    standby::StandbyWaits,
+    statements::{Access, Request, reply_timeout},
+    values::Parameters,
 };
 
 /// Further callers wait for room in the queue.
@@ -31,25 +27,64 @@ const QUEUED_CALLS_MAX: usize = 4_096;
 const BATCH_DELAY: Duration = Duration::from_millis(2);
 /// With so many unanswered statements, the next connection is pinged first. That limits the writes that a silent failure affects.
 const UNANSWERED_BEFORE_PING: usize = 3;
-/// A statement without callers may run this long before it is cancelled, because a cancellation costs the connection.
-const CANCEL_DELAY: Duration = Duration::from_secs(1);
-/// The statement timeout takes over if a cancellation does not get through.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
+const WAITS_FOR_STANDBY: &str =
+    "earlier commits are still waiting for a synchronous standby; check pg_stat_replication";
 
 /// The handle of a task that ends with it, or with its runtime.
 pub(super) struct Batcher<R: Request>(mpsc::Sender<QueuedCall<R>>);
 
 /// A number of connections that some batchers use together.
-#[derive(Clone)]
 pub(super) struct ConnectionShare {
     pool: Arc<ConnectionPool>,
     permits: Arc<Semaphore>,
     connections_max: usize,
+    standby: Arc<StandbyWaits>,
+    /// How many of the permits belong to commits that are known to wait for a standby.
+    stuck: watch::Sender<usize>,
 }
 
 impl ConnectionShare {
-    pub(super) fn new(pool: &Arc<ConnectionPool>, connections_max: usize) -> Self {
-        Self { pool: pool.clone(), permits: Arc::new(Semaphore::new(connections_max)), connections_max }
+    pub(super) fn new(pool: &Arc<ConnectionPool>, standby: &Arc<StandbyWaits>, connections_max: usize) -> Arc<Self> {
+        Self::with_permits(pool, standby, Arc::new(Semaphore::new(connections_max)))
+    }
+
+    /// Returns the connection of the checks for a standby. Its statements must not wait for one.
+    pub(super) fn of_checks(pool: &Arc<ConnectionPool>, standby: &Arc<StandbyWaits>) -> Arc<Self> {
+        Self::with_permits(pool, standby, standby.permits.clone())
+    }
+
+    fn with_permits(pool: &Arc<ConnectionPool>, standby: &Arc<StandbyWaits>, permits: Arc<Semaphore>) -> Arc<Self> {
+        let connections_max = permits.available_permits();
+        Arc::new(Self {
+            pool: pool.clone(),
+            permits,
+            connections_max,
+            standby: standby.clone(),
+            stuck: watch::Sender::new(0),
+        })
+    }
+
+    /// Waits for a permit. Returns `None` if all of them wait for a standby, which may take hours.
+    async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return Some(permit);
+        }
+        let mut stuck = self.stuck.subscribe();
+        tokio::select! {
+            biased;
+            permit = self.permits.clone().acquire_owned() => permit.ok(),
+            _ = stuck.wait_for(|count| *count == self.connections_max) => None,
+        }
+    }
+
+    /// Returns once the session of an unanswered write cannot be waiting for a standby any more.
+    async fn outlast_commit(&self) {
+        if !self.standby.has_long_wait().await {
+            return;
+        }
+        self.stuck.send_modify(|count| *count += 1);
+        self.standby.until_no_long_wait().await;
+        self.stuck.send_modify(|count| *count -= 1);
     }
 }
 
@@ -64,7 +99,7 @@ impl<R: Request + Clone> Batcher<R> {
 }
 
 impl<R: Request> Batcher<R> {
-    pub(super) fn start(share: &ConnectionShare, rows_max: usize) -> Self {
+    pub(super) fn start(share: &Arc<ConnectionShare>, rows_max: usize) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUED_CALLS_MAX);
         tokio::spawn(dispatch(receiver, share.clone(), rows_max));
         Self(sender)
@@ -82,18 +117,24 @@ impl<R: Request> Batcher<R> {
     }
 }
 
-async fn dispatch<R: Request>(mut receiver: mpsc::Receiver<QueuedCall<R>>, share: ConnectionShare, rows_max: usize) {
-    let ConnectionShare { pool, permits, connections_max } = share;
+async fn dispatch<R: Request>(
+    mut receiver: mpsc::Receiver<QueuedCall<R>>,
+    share: Arc<ConnectionShare>,
+    rows_max: usize,
+) {
     let mut queue = VecDeque::new();
     loop {
         if queue.is_empty() {
             let Some(call) = receiver.recv().await else { return };
             queue.push_back(call);
         }
-        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let unanswered = connections_max - permits.available_permits() - 1;
+        let Some(permit) = share.acquire().await else {
+            fail::<R>(queue.drain(..).map(|call| call.reply), &Failure::NotSent(WAITS_FOR_STANDBY.to_owned()));
+            continue;
+        };
+        let unanswered = share.connections_max - share.permits.available_permits() - 1;
         let ping = if unanswered >= UNANSWERED_BEFORE_PING { Ping::Always } else { Ping::IfIdle };
-        let connection = pool.acquire(ping).await;
+        let connection = share.pool.acquire(ping, R::USUAL_TIMEOUT).await;
         while queue.len() < QUEUED_CALLS_MAX {
             let Ok(call) = receiver.try_recv() else { break };
             queue.push_back(call);
@@ -106,7 +147,7 @@ async fn dispatch<R: Request>(mut receiver: mpsc::Receiver<QueuedCall<R>>, share
             }
         };
         let batch = take_batch(&mut queue, rows_max);
-        let statement = tokio::spawn(execute(batch.calls, pool.clone(), connection, permit));
+        let statement = tokio::spawn(execute(batch.calls, share.clone(), connection, permit));
         if !batch.is_full {
             let running = unanswered as u32 + 1;
             let _ = timeout(BATCH_DELAY * running, statement).await;
@@ -117,42 +158,24 @@ async fn dispatch<R: Request>(mut receiver: mpsc::Receiver<QueuedCall<R>>, share
 }
 
 /// Runs one statement, and replies to its callers. It keeps the permit for as long as the server may be running the statement.
+///
+/// A statement is never cancelled. That would end a commit's wait for its standby, and show a write that a failover can lose.
 async fn execute<R: Request>(
     mut calls: Vec<QueuedCall<R>>,
-    pool: Arc<ConnectionPool>,
+    share: Arc<ConnectionShare>,
     mut connection: Connection,
     _permit: OwnedSemaphorePermit,
 ) {
     calls.retain(|call| !call.reply.is_closed());
-    let (requests, mut ports): (Vec<R>, Vec<_>) = calls.into_iter().map(|call| (call.request, call.reply)).unzip();
-    let Some(reply_timeout) = requests.iter().map(R::reply_timeout).max() else {
+    let (requests, ports): (Vec<R>, Vec<_>) = calls.into_iter().map(|call| (call.request, call.reply)).unzip();
+    let Some(first) = requests.first() else {
         connection.release();
         return;
     };
-    let tag = RandomState::new().hash_one(());
-    let sql = statements::message(&requests, tag, connection.prepared());
-    let ended_on_server = Instant::now() + REPLY_TIMEOUT;
-    let result = tokio::select! {
-        biased;
-        result = connection.client().simple_query(&sql) => Some(result),
-        () = give_up::<R>(&mut ports, reply_timeout) => None,
-    };
-    let Some(result) = result else {
-        // The connection is closed first. Then a pooler does not reuse its backend, and the cancellation can hit nothing else.
-        connection.condemn();
-        fail::<R>(ports, &Failure::Unconfirmed(format!("timed out after {reply_timeout:?}")));
-        if !matches!(timeout(CANCEL_TIMEOUT, cancel(&pool, tag)).await, Ok(Ok(()))) {
-            sleep_until(ended_on_server).await;
-        }
-        return;
-    };
-    if result.is_err()
-        && let Some(prepared) = connection.prepared()
-    {
-        prepared.clear();
-    }
-    let replies = decode(&requests, result);
-    let has_several_rows = requests.len() > 1 && matches!(R::STATEMENT, Statement::Rows(_));
+    let is_write = first.statement().access == Access::Write;
+    let has_several_rows = requests.len() > 1 && R::IS_ROW;
+    let replies = run(&mut connection, requests).await;
+    let is_unanswered = matches!(replies, Err(Failure::Unconfirmed(_)));
     if replies.as_ref().is_err_and(Failure::condemns_connections) {
         connection.condemn();
     } else {
@@ -169,38 +192,21 @@ async fn execute<R: Request>(
         }
         Err(failure) => fail::<R>(ports, &failure),
     }
-}
-
-/// Waits until the reply is overdue, or all callers have left.
-async fn give_up<R: Request>(ports: &mut [ReplyPort<R>], reply_timeout: Duration) {
-    let abandoned = async {
-        sleep(CANCEL_DELAY).await;
-        for port in ports {
-            port.closed().await;
-        }
-    };
-    let _ = timeout(reply_timeout, abandoned).await;
-}
-
-/// Cancels a statement. The server would not notice its closed connection while it waits for a lock or a synchronous standby.
-async fn cancel(pool: &Arc<ConnectionPool>, tag: u64) -> Result<(), Failure> {
-    let connection = pool.acquire(Ping::IfIdle).await.map_err(Failure::NotSent)?;
-    connection.client().batch_execute(&statements::cancellation(tag)).await.map_err(|error| Failure::of(&error))?;
-    connection.release();
-    Ok(())
-}
-
-fn decode<R: Request>(
-    requests: &[R],
-    result: Result<Vec<SimpleQueryMessage>, tokio_postgres::Error>,
-) -> Result<Vec<R::Reply>, Failure> {
-    let mut rows = Vec::new();
-    for message in result.map_err(|error| Failure::of(&error))? {
-        if let SimpleQueryMessage::Row(row) = message {
-            rows.push(row);
-        }
+    if is_write && is_unanswered {
+        Box::pin(share.outlast_commit()).await;
     }
-    R::replies(requests, rows)
+}
+
+/// Runs the statement for `requests`, of which there is at least one.
+async fn run<R: Request>(connection: &mut Connection, requests: Vec<R>) -> Result<Vec<R::Reply>, Failure> {
+    let statement = requests[0].statement();
+    let statement_timeout = requests.iter().map(R::statement_timeout).max().unwrap_or(R::USUAL_TIMEOUT);
+    let limit = reply_timeout(statement_timeout, requests.iter().map(R::size_bytes).max().unwrap_or(0));
+    let mut parameters = Parameters::default();
+    R::bind(&requests, &mut parameters);
+    let rows = timeout(limit, connection.run(&statement, &parameters, statement_timeout)).await;
+    let rows = rows.map_err(|_| Failure::Unconfirmed(format!("timed out after {limit:?}")))??;
+    R::replies(&requests, rows)
 }
 
 fn fail<R: Request>(ports: impl IntoIterator<Item = ReplyPort<R>>, failure: &Failure) {

@@ -11,14 +11,16 @@ use std::{
 
 use deadpool_postgres::{
     ClientWrapper,
-    tokio_postgres::{self, Config, SimpleQueryMessage, config::SslMode},
+    tokio_postgres::{self, Config, config::SslMode},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 
 use super::{
     process_id::announced_process_id,
+    session::{PrivateSession, column},
     settings::{Endpoint, Settings, TlsMode},
+    statements::STATEMENT_TIMEOUT,
     tls::TlsConnector,
 };
 use crate::app::services::describe;
@@ -31,8 +33,8 @@ const NEXT_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct OwnSession {
     pub(super) client: ClientWrapper,
-    /// The names of its prepared statements. It is `None` behind a pooler, where session state does not carry over.
-    pub(super) prepared: Option<Vec<&'static str>>,
+    /// It is `None` behind a pooler, where session state does not carry over.
+    pub(super) private: Option<PrivateSession>,
 }
 
 pub(super) struct Connector {
@@ -126,19 +128,10 @@ impl Connector {
             return Err("it is read-only; name the primary".to_owned());
         }
         let process_id = column(&messages, 2).and_then(|text| text.parse().ok());
-        // Without this setting, the server may plan a prepared statement again for each batch.
-        let can_prepare = process_id.is_some()
-            && process_id == announced_process_id(&client).await
-            && client.batch_execute("SET plan_cache_mode = force_generic_plan").await.is_ok();
-        Ok(OwnSession { client, prepared: can_prepare.then(Vec::new) })
+        let is_direct = process_id.is_some() && process_id == announced_process_id(&client).await;
+        let private = if is_direct { PrivateSession::start(&client, STATEMENT_TIMEOUT).await } else { None };
+        Ok(OwnSession { client, private })
     }
-}
-
-fn column(messages: &[SimpleQueryMessage], index: usize) -> Option<&str> {
-    messages.iter().find_map(|message| match message {
-        SimpleQueryMessage::Row(row) => row.try_get(index).ok().flatten(),
-        _ => None,
-    })
 }
 
 async fn resolve(endpoint: &Endpoint) -> Result<Vec<IpAddr>, String> {

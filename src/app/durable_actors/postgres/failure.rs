@@ -60,6 +60,17 @@ impl Failure {
         [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED].contains(code)
     }
 
+    /// Returns whether the statement timeout has ended it.
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Rejected { code, .. } if *code == SqlState::QUERY_CANCELED)
+    }
+
+    /// Returns whether the database's encoding lacks a character of a parameter.
+    pub(super) fn is_encoding_error(&self) -> bool {
+        let Self::Rejected { code, .. } = self else { return false };
+        [SqlState::UNTRANSLATABLE_CHARACTER, SqlState::CHARACTER_NOT_IN_REPERTOIRE].contains(code)
+    }
+
     /// Returns whether one row can be the cause, as with a violated constraint.
     pub(super) fn may_concern_one_row(&self) -> bool {
         const OF_ALL_ROWS: [SqlState; 4] = [

@@ -4,14 +4,15 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use deadpool_postgres::tokio_postgres::SimpleQueryRow;
+use deadpool_postgres::tokio_postgres::Row;
 
 use super::{
     PostgresStore, check_id,
     commit::Commit,
+    failure::Failure,
     lookups::{ReadHead, ReadOutcome, stored_message},
-    statements::Script,
-    values::{literal, parsed, text},
+    statements::{Access, Argument, Script, Statement},
+    values::{number, value},
 };
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
@@ -24,7 +25,8 @@ use crate::{
 
 /// The tables go beside `datad_actors`, whose identity stands for all three. The conditions of the indexes always hold: they only keep
 /// the planner from using those for other statements while the tables are small.
-const PREPARE: &str = r#"DO $$ DECLARE own_path text := current_setting('search_path'); BEGIN
+const CREATE: Statement = Statement::write(
+    r#"DO $$ DECLARE own_path text := current_setting('search_path'); BEGIN
     IF to_regclass('datad_messages') IS NULL OR to_regclass('datad_outcomes') IS NULL THEN
         PERFORM pg_advisory_xact_lock(hashtext('datad_actors'));
         PERFORM set_config('search_path', relnamespace::regnamespace::text, true) FROM pg_class WHERE oid = 'datad_actors'::regclass;
@@ -41,42 +43,114 @@ const PREPARE: &str = r#"DO $$ DECLARE own_path text := current_setting('search_
         CREATE INDEX IF NOT EXISTS datad_outcomes_expiry ON datad_outcomes (actor, expires_ms) WHERE expires_ms >= 0;
         PERFORM set_config('search_path', own_path, true);
     END IF;
-    EXCEPTION WHEN OTHERS THEN PERFORM set_config('datad.cause', SQLERRM, true);
-    END $$;
-    SELECT name, privilege, to_regclass(name) IS NULL, current_setting('datad.cause', true)
-    FROM unnest('{datad_messages,datad_outcomes}'::text[]) AS name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege
-    WHERE has_table_privilege(to_regclass(name), privilege) IS NOT TRUE LIMIT 1"#;
+    END $$"#,
+);
 
-const NOW_MS: &str = "floor(extract(epoch FROM now()) * 1000)::bigint";
+/// Returns a table that is missing or lacks a privilege, the missing ones first.
+const FIND_LACK: Statement = Statement::read(
+    "SELECT name, privilege, to_regclass(name) IS NULL AS is_missing
+    FROM unnest('{datad_messages,datad_outcomes}'::text[]) AS name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege
+    WHERE has_table_privilege(to_regclass(name), privilege) IS NOT TRUE ORDER BY is_missing DESC LIMIT 1",
+);
+
 /// Makes a statement follow the index that has its order, whatever the statistics say.
-const BY_INDEX: &str = "SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off;";
+const BY_INDEX: &str = "enable_sort = off";
+/// For a write whose loss is harmless. It waits neither for the disk nor for a standby.
+pub(super) const WITHOUT_WAIT: &str = "synchronous_commit = off";
+
+/// Skips from one entry of the index to the next distinct one.
+const DUE: Statement = Statement {
+    settings: &[BY_INDEX],
+    ..Statement::read(
+        "WITH RECURSIVE clock AS (SELECT floor(extract(epoch FROM now()) * 1000)::bigint AS now_ms),
+        entry AS (
+            (SELECT due_ms, id, queue FROM datad_messages WHERE actor = $1 AND due_ms >= 0 AND (due_ms, id, queue) > ($2, $3, $4)
+                ORDER BY due_ms, id, queue LIMIT 1)
+            UNION ALL SELECT next.* FROM entry, LATERAL (
+                SELECT due_ms, id, queue FROM datad_messages
+                WHERE actor = $1 AND due_ms >= 0 AND (due_ms, id, queue) > (entry.due_ms, entry.id, entry.queue)
+                ORDER BY due_ms, id, queue LIMIT 1) AS next
+            WHERE entry.due_ms <= (SELECT now_ms FROM clock))
+        SELECT due_ms, id, queue, (
+            SELECT CASE WHEN due_ms <= (SELECT now_ms FROM clock)
+                THEN greatest((SELECT now_ms FROM clock) - greatest(due_ms, created_ms), 0) END
+            FROM datad_messages WHERE actor = $1 AND id = entry.id AND queue = entry.queue ORDER BY position LIMIT 1)
+        FROM entry WHERE due_ms <= (SELECT now_ms FROM clock) LIMIT $5",
+    )
+};
+
+/// Losing it only makes the retry early.
+const POSTPONE: Statement = Statement {
+    sql: "UPDATE datad_messages SET due_ms = floor(extract(epoch FROM now()) * 1000)::bigint + $2, failures = failures + 1, error = $3
+        WHERE message = (SELECT message FROM datad_messages WHERE message = $1::uuid FOR UPDATE SKIP LOCKED)",
+    access: Access::Unchecked,
+    settings: &[WITHOUT_WAIT],
+};
+
+const DISCARD: Statement =
+    Statement::write("DELETE FROM datad_messages WHERE message = $1::uuid AND actor = $2 AND id = $3 RETURNING true");
+
+const PENDING: Statement = Statement {
+    settings: &[BY_INDEX],
+    ..Statement::read(
+        "SELECT message::text, position, created_ms, due_ms, failures::bigint, error, body, id, queue FROM datad_messages
+        WHERE actor = $1 AND (id, queue, position) > ($2, $3, $4) ORDER BY id, queue, position LIMIT $5",
+    )
+};
+
+const EXPIRE: Statement = Statement {
+    sql: "DELETE FROM datad_outcomes WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM datad_outcomes WHERE actor = $1 AND expires_ms BETWEEN 0 AND floor(extract(epoch FROM now()) * 1000)::bigint
+        ORDER BY expires_ms LIMIT $2 FOR UPDATE SKIP LOCKED)) RETURNING true",
+    access: Access::Unchecked,
+    settings: &[BY_INDEX, WITHOUT_WAIT],
+};
+
+const IDS: Statement = Statement {
+    settings: &[BY_INDEX],
+    ..Statement::read(
+        "SELECT id::text FROM datad_actors WHERE actor = $1 AND id > $2 AND state IS NOT NULL ORDER BY id LIMIT $3",
+    )
+};
 
 impl PostgresStore {
-    async fn query(&self, sql: &str) -> Result<Vec<SimpleQueryRow>, BoxError> {
-        Ok(self.ready().await?.queries.call_repeatable(Script::Query(format!("{BY_INDEX} {sql}"))).await?)
+    async fn query(&self, statement: Statement, arguments: Vec<Argument>) -> Result<Vec<Row>, BoxError> {
+        Ok(self.ready().await?.queries.call_repeatable(Script { statement, arguments }).await?)
     }
 
-    async fn update(&self, sql: String) -> Result<Vec<SimpleQueryRow>, BoxError> {
-        Ok(self.ready().await?.updates.call(Script::Update(sql)).await?)
+    /// Creates the tables if one is missing. Returns why they cannot be used.
+    async fn find_lack(&self) -> Result<Option<String>, BoxError> {
+        let mut lack = self.query(FIND_LACK, Vec::new()).await?.pop();
+        if let Some(row) = &lack
+            && value(row, 2)?
+        {
+            let table: &str = value(row, 0)?;
+            match self.ready().await?.updates.call(Script { statement: CREATE, arguments: Vec::new() }).await {
+                Ok(_) => {}
+                Err(Failure::Rejected { message, .. }) => {
+                    return Ok(Some(format!("the table {table} cannot be created ({message})")));
+                }
+                Err(failure) => return Err(failure.into()),
+            }
+            lack = self.query(FIND_LACK, Vec::new()).await?.pop();
+        }
+        let Some(row) = lack else { return Ok(None) };
+        let table: &str = value(&row, 0)?;
+        let privilege: &str = value(&row, 1)?;
+        Ok(Some(format!("the role lacks {privilege} on {table}")))
     }
 }
 
 #[async_trait]
 impl MessageStore for PostgresStore {
     async fn prepare(&self) -> Result<MessageSupport, BoxError> {
-        if self.0.has_message_tables.load(Ordering::Relaxed) {
-            return Ok(MessageSupport::Available);
+        if !self.0.has_message_tables.load(Ordering::Relaxed)
+            && let Some(reason) = self.find_lack().await?
+        {
+            return Ok(MessageSupport::Missing(format!("{reason}; docs/stores.md has the SQL for an administrator")));
         }
-        let Some(lack) = self.query(PREPARE).await?.pop() else {
-            self.0.has_message_tables.store(true, Ordering::Relaxed);
-            return Ok(MessageSupport::Available);
-        };
-        let [table, privilege, is_missing, cause] = [0, 1, 2, 3].map(|column| text(&lack, column).unwrap_or_default());
-        let reason = match is_missing {
-            "t" => format!("the table {table} cannot be created ({cause})"),
-            _ => format!("the role lacks {privilege} on {table}"),
-        };
-        Ok(MessageSupport::Missing(format!("{reason}; docs/stores.md has the SQL for an administrator")))
+        self.0.has_message_tables.store(true, Ordering::Relaxed);
+        Ok(MessageSupport::Available)
     }
 
     async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
@@ -88,59 +162,44 @@ impl MessageStore for PostgresStore {
         Ok(self.ready().await?.heads.read(ReadHead { queue: queue.clone(), limit }).await?)
     }
 
-    /// Skips from one entry of the index to the next distinct one.
     async fn due(
         &self,
         actor: &'static str,
         after: Option<&DueQueue>,
         limit: usize,
     ) -> Result<Vec<DueQueue>, BoxError> {
-        let name = literal(actor)?;
-        let start = match after {
-            Some(last) => format!("{}, {}, {}", last.due_ms, literal(&last.queue.id)?, literal(&last.queue.name)?),
-            None => "0, '', ''".to_owned(),
-        };
-        let next = |bound: &str| {
-            format!(
-                "SELECT due_ms, id, queue FROM datad_messages WHERE actor = {name} AND due_ms >= 0 AND (due_ms, id, queue) > ({bound})
-                 ORDER BY due_ms, id, queue LIMIT 1"
-            )
-        };
-        let sql = format!(
-            "WITH RECURSIVE entry AS (({}) UNION ALL SELECT next.* FROM entry, LATERAL ({}) AS next WHERE entry.due_ms <= {NOW_MS})
-             SELECT due_ms, id, queue, (
-                SELECT CASE WHEN due_ms <= {NOW_MS} THEN greatest({NOW_MS} - greatest(due_ms, created_ms), 0) END
-                FROM datad_messages WHERE actor = {name} AND id = entry.id AND queue = entry.queue ORDER BY position LIMIT 1)
-             FROM entry WHERE due_ms <= {NOW_MS} LIMIT {limit}",
-            next(&start),
-            next("entry.due_ms, entry.id, entry.queue"),
-        );
-        let rows = self.query(&sql).await?;
+        let arguments = vec![
+            Argument::text(actor),
+            Argument::number(after.map_or(0, |last| last.due_ms)),
+            Argument::text(after.map_or("", |last| &last.queue.id)),
+            Argument::text(after.map_or("", |last| &last.queue.name)),
+            Argument::number(limit),
+        ];
+        let rows = self.query(DUE, arguments).await?;
         let entry = |row| {
-            let queue = QueueId { actor, id: parsed(row, 1)?, name: parsed(row, 2)? };
-            Ok(DueQueue { due_ms: parsed(row, 0)?, queue, overdue_ms: parsed(row, 3).ok() })
+            let queue = QueueId { actor, id: value(row, 1)?, name: value(row, 2)? };
+            Ok(DueQueue { due_ms: number(row, 0)?, queue, overdue_ms: number(row, 3).ok() })
         };
         rows.iter().map(entry).collect()
     }
 
-    /// It waits for no disk, because losing it only makes the retry early.
     async fn postpone(&self, message: MessageId, delay_ms: u64, error: &str) -> Result<(), BoxError> {
-        let sql = format!(
-            "SET LOCAL synchronous_commit = off;
-             UPDATE datad_messages SET due_ms = {NOW_MS} + {delay_ms}, failures = failures + 1, error = {}
-             WHERE message = (SELECT message FROM datad_messages WHERE message = '{message}' FOR UPDATE SKIP LOCKED)",
-            literal(error)?
-        );
-        self.update(sql).await.map(drop)
+        let batchers = self.ready().await?;
+        let script = |error: String| Script {
+            statement: POSTPONE,
+            arguments: vec![Argument::text(message), Argument::number(delay_ms), Argument::Text(error)],
+        };
+        match batchers.updates.call(script(error.replace('\0', r"\0"))).await {
+            Err(failure) if failure.is_encoding_error() => batchers.updates.call(script(to_ascii(error))).await?,
+            result => result?,
+        };
+        Ok(())
     }
 
     async fn discard(&self, id: &StateId, message: MessageId) -> Result<bool, BoxError> {
-        let sql = format!(
-            "DELETE FROM datad_messages WHERE message = '{message}' AND actor = {} AND id = {} RETURNING true",
-            literal(id.actor)?,
-            literal(&id.id)?
-        );
-        Ok(!self.update(sql).await?.is_empty())
+        let arguments = vec![Argument::text(message), Argument::text(id.actor), Argument::text(&id.id)];
+        let deleted = self.ready().await?.updates.call(Script { statement: DISCARD, arguments }).await?;
+        Ok(!deleted.is_empty())
     }
 
     async fn pending(
@@ -149,17 +208,16 @@ impl MessageStore for PostgresStore {
         position: u64,
         limit: usize,
     ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
-        let sql = format!(
-            "SELECT message, position, created_ms, due_ms, failures, error, encode(body, 'base64'), id, queue FROM datad_messages
-             WHERE actor = {} AND (id, queue, position) > ({}, {}, {position}) ORDER BY id, queue, position LIMIT {limit}",
-            literal(after.actor)?,
-            literal(&after.id)?,
-            literal(&after.name)?
-        );
-        let rows = self.query(&sql).await?;
-        let entry = |row| {
-            Ok((QueueId { actor: after.actor, id: parsed(row, 7)?, name: parsed(row, 8)? }, stored_message(row)?))
-        };
+        let arguments = vec![
+            Argument::text(after.actor),
+            Argument::text(&after.id),
+            Argument::text(&after.name),
+            Argument::number(position),
+            Argument::number(limit),
+        ];
+        let rows = self.query(PENDING, arguments).await?;
+        let entry =
+            |row| Ok((QueueId { actor: after.actor, id: value(row, 7)?, name: value(row, 8)? }, stored_message(row)?));
         rows.iter().map(entry).collect()
     }
 
@@ -169,21 +227,25 @@ impl MessageStore for PostgresStore {
     }
 
     async fn expire_outcomes(&self, actor: &'static str, limit: usize) -> Result<usize, BoxError> {
-        let sql = format!(
-            "{BY_INDEX} DELETE FROM datad_outcomes WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM datad_outcomes WHERE actor = {} AND expires_ms BETWEEN 0 AND {NOW_MS}
-                ORDER BY expires_ms LIMIT {limit} FOR UPDATE SKIP LOCKED)) RETURNING true",
-            literal(actor)?
-        );
-        Ok(self.update(sql).await?.len())
+        let arguments = vec![Argument::text(actor), Argument::number(limit)];
+        Ok(self.ready().await?.updates.call(Script { statement: EXPIRE, arguments }).await?.len())
     }
 
     async fn ids(&self, after: &StateId, limit: usize) -> Result<Vec<String>, BoxError> {
-        let sql = format!(
-            "SELECT id FROM datad_actors WHERE actor = {} AND id > {} AND state IS NOT NULL ORDER BY id LIMIT {limit}",
-            literal(after.actor)?,
-            literal(&after.id)?
-        );
-        self.query(&sql).await?.iter().map(|row| Ok(parsed(row, 0)?)).collect()
+        let arguments = vec![Argument::text(after.actor), Argument::text(&after.id), Argument::number(limit)];
+        self.query(IDS, arguments).await?.iter().map(|row| Ok(value(row, 0)?)).collect()
     }
+}
+
+/// Escapes the characters that some encoding of a database lacks.
+fn to_ascii(text: &str) -> String {
+    let mut ascii = String::new();
+    for character in text.chars() {
+        if character.is_ascii() && character != '\0' {
+            ascii.push(character);
+        } else {
+            ascii.extend(character.escape_unicode());
+        }
+    }
+    ascii
 }

@@ -1,7 +1,7 @@
 //! The store in PostgreSQL. `docs/stores.md` is its manual.
 //!
 //! ```text
-//! call -> batcher (queue) -> pool (connect, tls) -> one message with one statement -> a reply for each call
+//! call -> batcher (queue) -> pool (connect, tls) -> session: one statement -> a reply for each call
 //! ```
 //!
 //! This file decides what is retried. Retries run in the caller's future, so they end when that is dropped. A write is sent again
@@ -12,12 +12,16 @@ mod certificate;
 mod commit;
 mod connect;
 mod failure;
+mod libpq;
 mod lookups;
 mod messages;
+mod neighbours;
 mod pool;
 mod process_id;
 mod queue;
+mod session;
 mod settings;
+mod standby;
 mod statements;
 mod tls;
 mod values;
@@ -49,17 +53,17 @@ use self::{
     lookups::{ReadHead, ReadOutcome},
     pool::{ApplicationPool, ConnectionPool, ConnectionSource},
     settings::Settings,
+    standby::StandbyWaits,
     statements::{
-        CreateTable, Identify, REPLY_TIMEOUT, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script, Write, WriteReply,
+        CreateTable, FIRST_READ_TIMEOUT, Identify, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script, Write,
+        WriteReply,
     },
 };
-use super::store::{Committed, MessageStore, SaveError, StateId, Store, Stored};
+use super::store::{Committed, MessageStore, OldestSnapshot, SaveError, StateId, Store, Stored};
 use crate::provider::BoxError;
 
 /// Larger batches are hardly cheaper for each row, and a failure affects more calls.
 const BATCH_ROWS_MAX: usize = 256;
-/// Leaves time to repeat a read on a new connection before the host gives up on it.
-const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// The backoff for a locked row. Another node's batch ends within milliseconds, while a transaction may take much longer.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
@@ -91,6 +95,7 @@ struct Batchers {
     queries: Batcher<Script>,
     updates: Batcher<Script>,
     create_table: Batcher<CreateTable>,
+    neighbours: Batcher<Script>,
     identify: Batcher<Identify>,
 }
 
@@ -182,13 +187,15 @@ impl PostgresStore {
         let mut batcher = &batchers.reads.batched;
         let mut is_retry = false;
         loop {
-            let timeout = if is_retry { REPLY_TIMEOUT } else { FIRST_READ_TIMEOUT };
+            let timeout = if is_retry { STATEMENT_TIMEOUT } else { FIRST_READ_TIMEOUT };
             match batcher.call(Read { id: id.clone(), wants_state, timeout }).await {
                 Ok(ReadReply::Found(stored)) => return Ok(stored),
                 Ok(ReadReply::Damaged) => return Err(format!("{id:?} has a negative version in datad_actors").into()),
                 // Neither happens to a single read.
                 Ok(ReadReply::TooLarge) | Err(Failure::BatchRejected) => batcher = &batchers.reads.single,
-                Err(failure) if failure.condemns_connections() && !is_retry => is_retry = true,
+                Err(failure) if (failure.condemns_connections() || failure.is_timeout()) && !is_retry => {
+                    is_retry = true
+                }
                 Err(failure) => return Err(failure.into()),
             }
         }
@@ -277,6 +284,14 @@ impl Store for PostgresStore {
             result => Ok(result?),
         }
     }
+
+    async fn swap_heartbeat(&self, id: &StateId, record: Bytes) -> Result<Option<Bytes>, BoxError> {
+        self.swap_row(id, record).await
+    }
+
+    async fn oldest_snapshot(&self) -> Result<Option<OldestSnapshot>, BoxError> {
+        self.find_oldest_snapshot().await
+    }
 }
 
 impl fmt::Debug for PostgresStore {
@@ -288,10 +303,12 @@ impl fmt::Debug for PostgresStore {
 impl Batchers {
     fn start(source: ConnectionSource) -> Self {
         let pool = Arc::new(ConnectionPool::new(source));
-        let share = |connections_max| ConnectionShare::new(&pool, connections_max);
+        let standby = StandbyWaits::new(pool.clone());
+        let share = |connections_max| ConnectionShare::new(&pool, &standby, connections_max);
         let writes = [share(4), share(2)];
         let reads = [share(4), share(2)];
         let scripts = share(2);
+        let setup = share(1);
         Self {
             writes: BatcherPair::start(&writes),
             commits: BatcherPair::start(&writes),
@@ -300,14 +317,15 @@ impl Batchers {
             outcomes: BatcherPair::start(&reads),
             queries: Batcher::start(&scripts, 1),
             updates: Batcher::start(&scripts, 1),
-            create_table: Batcher::start(&share(1), usize::MAX),
-            identify: Batcher::start(&share(1), usize::MAX),
+            create_table: Batcher::start(&setup, usize::MAX),
+            neighbours: Batcher::start(&ConnectionShare::of_checks(&pool, &standby), 1),
+            identify: Batcher::start(&setup, usize::MAX),
         }
     }
 }
 
 impl<R: Request> BatcherPair<R> {
-    fn start([batched, single]: &[ConnectionShare; 2]) -> Self {
+    fn start([batched, single]: &[Arc<ConnectionShare>; 2]) -> Self {
         Self { batched: Batcher::start(batched, BATCH_ROWS_MAX), single: Batcher::start(single, 1) }
     }
 }
@@ -321,7 +339,7 @@ impl<R: Request + Clone> BatcherPair<R> {
     }
 }
 
-/// Rejects an id that would break the message of its whole batch.
+/// Rejects an id that would fail its whole batch.
 fn check_id(id: &StateId) -> Result<(), BoxError> {
     if id.actor.contains('\0') || id.id.contains('\0') {
         return Err(format!("PostgreSQL cannot store {id:?}, because it contains a NUL character").into());

@@ -12,14 +12,23 @@ use std::{
     time::Duration,
 };
 
-use deadpool_postgres::{Object, Pool, tokio_postgres::Client};
+use deadpool_postgres::{
+    Object, Pool,
+    tokio_postgres::{Client, Row},
+};
 use tokio::{
     runtime,
     sync::Notify,
     time::{Instant, timeout},
 };
 
-use super::connect::{Connector, OwnSession};
+use super::{
+    connect::{Connector, OwnSession},
+    failure::Failure,
+    session::run_in_transaction,
+    statements::Statement,
+    values::Parameters,
+};
 use crate::app::services::describe;
 
 /// A busy store never pays for a ping, and a quiet one pays one round trip.
@@ -69,6 +78,13 @@ enum Session {
     Borrowed(Object),
 }
 
+impl Session {
+    fn statement_timeout(&self) -> Option<Duration> {
+        let Self::Own(session) = self else { return None };
+        Some(session.private.as_ref()?.statement_timeout)
+    }
+}
+
 impl ApplicationPool {
     pub(super) fn new(pool: Pool) -> Self {
         Self { pool, last_reply: Mutex::default() }
@@ -90,9 +106,14 @@ impl ConnectionPool {
         Self { source, idle: Mutex::default(), in_use: AtomicUsize::new(0), released: Notify::new() }
     }
 
-    pub(super) async fn acquire(self: &Arc<Self>, ping: Ping) -> Result<Connection, String> {
+    /// Prefers a session that already has `statement_timeout`.
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        ping: Ping,
+        statement_timeout: Duration,
+    ) -> Result<Connection, String> {
         match &self.source {
-            ConnectionSource::Url(connector) => self.acquire_own(connector, ping).await,
+            ConnectionSource::Url(connector) => self.acquire_own(connector, ping, statement_timeout).await,
             ConnectionSource::Application(application) => {
                 let needs_ping = ping == Ping::Always || application.has_been_idle();
                 let object = self.borrow(application).await?;
@@ -107,8 +128,13 @@ impl ConnectionPool {
         }
     }
 
-    async fn acquire_own(self: &Arc<Self>, connector: &Connector, ping: Ping) -> Result<Connection, String> {
-        if let Some(connection) = self.reuse(ping).await {
+    async fn acquire_own(
+        self: &Arc<Self>,
+        connector: &Connector,
+        ping: Ping,
+        statement_timeout: Duration,
+    ) -> Result<Connection, String> {
+        if let Some(connection) = self.reuse(ping, statement_timeout).await {
             return Ok(connection);
         }
         let cause = match connector.connect().await {
@@ -120,7 +146,7 @@ impl ConnectionPool {
         loop {
             let released = pin!(self.released.notified());
             let is_any_in_use = self.in_use.load(Ordering::SeqCst) > 0;
-            if let Some(connection) = self.reuse(ping).await {
+            if let Some(connection) = self.reuse(ping, statement_timeout).await {
                 return Ok(connection);
             }
             if !is_any_in_use || tokio::time::timeout_at(deadline, released).await.is_err() {
@@ -129,9 +155,9 @@ impl ConnectionPool {
         }
     }
 
-    async fn reuse(self: &Arc<Self>, ping: Ping) -> Option<Connection> {
+    async fn reuse(self: &Arc<Self>, ping: Ping, statement_timeout: Duration) -> Option<Connection> {
         loop {
-            let (session, last_reply) = self.idle().pop()?;
+            let (session, last_reply) = self.take_idle(statement_timeout)?;
             let connection = self.wrap(session);
             if connection.client().is_closed() {
                 continue;
@@ -141,6 +167,17 @@ impl ConnectionPool {
                 return None;
             }
             return Some(connection);
+        }
+    }
+
+    fn take_idle(&self, statement_timeout: Duration) -> Option<(Session, Instant)> {
+        let mut idle = self.idle();
+        let is_ready = |(session, last_reply): &(Session, Instant)| {
+            session.statement_timeout() == Some(statement_timeout) && last_reply.elapsed() <= IDLE_BEFORE_PING
+        };
+        match idle.iter().rposition(is_ready) {
+            Some(index) => Some(idle.remove(index)),
+            None => idle.pop(),
         }
     }
 
@@ -174,19 +211,25 @@ impl ConnectionPool {
 }
 
 impl Connection {
-    pub(super) fn client(&self) -> &Client {
+    fn client(&self) -> &Client {
         match self.session.as_ref().expect("only releasing takes the session") {
             Session::Own(session) => &session.client,
             Session::Borrowed(object) => object,
         }
     }
 
-    /// Returns the names of the session's prepared statements, or `None` if others may use the session too.
-    pub(super) fn prepared(&mut self) -> Option<&mut Vec<&'static str>> {
-        match &mut self.session {
-            Some(Session::Own(session)) => session.prepared.as_mut(),
-            _ => None,
+    pub(super) async fn run(
+        &mut self,
+        statement: &Statement,
+        parameters: &Parameters<'_>,
+        timeout: Duration,
+    ) -> Result<Vec<Row>, Failure> {
+        if statement.settings.is_empty()
+            && let Some(Session::Own(OwnSession { client, private: Some(private) })) = &mut self.session
+        {
+            return private.run(client, statement, parameters, timeout).await;
         }
+        run_in_transaction(self.client(), statement, parameters, timeout).await
     }
 
     /// Keeps the connection for another statement.

@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use deadpool_postgres::tokio_postgres::Config;
 use percent_encoding::percent_decode_str;
 
+use super::libpq;
 use crate::app::services::describe;
 
 const DEFAULT_PORT: u16 = 5432;
@@ -101,6 +102,11 @@ impl Settings {
                     "read-write" => needs_writable = true,
                     _ => bail!("target_session_attrs must be any, primary or read-write, because the store writes"),
                 },
+                "fallback_application_name" => {
+                    others.insert_str(0, &driver_option("application_name", &value, follows_password)?);
+                }
+                "keepalives_count" => others.push_str(&driver_option("keepalives_retries", &value, follows_password)?),
+                _ if libpq::accept(&key, &value)? => {}
                 _ => others.push_str(&driver_option(&key, &value, follows_password)?),
             }
             follows_password = false;
@@ -304,6 +310,18 @@ mod tests {
     }
 
     #[test]
+    fn options_of_libpq_are_accepted_if_the_store_meets_them() {
+        let config = |options: &str| Settings::parse(&format!("postgres://u:p@a/db?{options}")).unwrap().config;
+        for (options, same) in [
+            ("gssencmode=disable&client_encoding=UTF8&sslcompression=0&passfile=", ""),
+            ("fallback_application_name=a&keepalives_count=3", "application_name=a&keepalives_retries=3"),
+            ("application_name=b&fallback_application_name=a", "application_name=b"),
+        ] {
+            assert_eq!(config(options), config(same), "{options}");
+        }
+    }
+
+    #[test]
     fn each_host_gets_its_port() {
         assert_eq!(hosts("postgres://a:1,[::1]:2,c/db"), ["a port 1", "::1 port 2", "c port 5432"]);
         assert_eq!(hosts("host=a,b port=7"), ["a port 7", "b port 7"]);
@@ -334,6 +352,9 @@ mod tests {
             ("host=a,b port=1,2,3 password=secret", "one for each host"),
             ("host=a target_session_attrs=standby", "read-write"),
             ("password=secret", "no host"),
+            ("host=a password=secret gssencmode=require", "gssencmode is supported only with"),
+            ("host=a client_encoding=LATIN1", "client_encoding"),
+            ("host=a sslpassword=secret", "sslpassword is not supported"),
         ] {
             let error = format!("{:#}", Settings::parse(text).err().unwrap());
             assert!(error.contains(cause) && !error.contains("secret"), "{text}: {error}");

@@ -1,110 +1,91 @@
-//! Writes values into the text of a statement, and reads those of its result.
+//! Binds the parameters of a statement, and reads the values of its result.
+//!
+//! No value is ever part of the SQL text, which other roles can see in `pg_stat_activity`, and which the server logs.
 
-use std::str::FromStr;
-
-use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use deadpool_postgres::tokio_postgres::SimpleQueryRow;
+use deadpool_postgres::tokio_postgres::{
+    Row,
+    types::{FromSql, ToSql, Type},
+};
 
 use super::failure::Failure;
 
-/// Appends an array as an escape string constant, whose meaning does not depend on `standard_conforming_strings`.
-pub(super) fn push_array<T>(sql: &mut String, element_type: &str, items: &[T], push_item: impl Fn(&mut String, &T)) {
-    sql.push_str("E'{");
-    for (index, item) in items.iter().enumerate() {
-        if index > 0 {
-            sql.push(',');
-        }
-        push_item(sql, item);
+/// A Rust type with one type on the server. Naming that saves the round trip in which the server would infer it.
+pub(super) trait Parameter: ToSql + Send + Sync {
+    const TYPE: Type;
+    const ARRAY_TYPE: Type;
+}
+
+impl Parameter for &str {
+    const TYPE: Type = Type::TEXT;
+    const ARRAY_TYPE: Type = Type::TEXT_ARRAY;
+}
+
+impl Parameter for String {
+    const TYPE: Type = Type::TEXT;
+    const ARRAY_TYPE: Type = Type::TEXT_ARRAY;
+}
+
+impl Parameter for &[u8] {
+    const TYPE: Type = Type::BYTEA;
+    const ARRAY_TYPE: Type = Type::BYTEA_ARRAY;
+}
+
+impl Parameter for i64 {
+    const TYPE: Type = Type::INT8;
+    const ARRAY_TYPE: Type = Type::INT8_ARRAY;
+}
+
+impl Parameter for bool {
+    const TYPE: Type = Type::BOOL;
+    const ARRAY_TYPE: Type = Type::BOOL_ARRAY;
+}
+
+impl<T: Parameter> Parameter for Option<T> {
+    const TYPE: Type = T::TYPE;
+    const ARRAY_TYPE: Type = T::ARRAY_TYPE;
+}
+
+/// The values of `$1`, `$2` and so on.
+#[derive(Default)]
+pub(super) struct Parameters<'a>(Vec<(Box<dyn ToSql + Send + Sync + 'a>, Type)>);
+
+impl<'a> Parameters<'a> {
+    pub(super) fn push<T: Parameter + 'a>(&mut self, value: T) {
+        self.0.push((Box::new(value), T::TYPE));
     }
-    sql.push_str("}'::");
-    sql.push_str(element_type);
-    sql.push_str("[]");
-}
 
-/// Appends a further array, whose elements need no escaping.
-pub(super) fn push_plain<T, V: ToString>(sql: &mut String, element_type: &str, items: &[T], value: fn(&T) -> V) {
-    sql.push(',');
-    push_array(sql, element_type, items, |sql, item| sql.push_str(&value(item).to_string()));
-}
-
-pub(super) fn push_texts<T>(sql: &mut String, items: &[T], value: fn(&T) -> &str) {
-    sql.push(',');
-    push_array(sql, "text", items, |sql, item| push_element(sql, value(item)));
-}
-
-pub(super) fn push_bytes<T>(sql: &mut String, items: &[T], value: fn(&T) -> Option<&[u8]>) {
-    sql.push(',');
-    push_array(sql, "text", items, |sql, item| push_base64(sql, value(item)));
-}
-
-/// Appends `text` with two levels of escaping: as an element of an array, and as part of the string constant around that.
-pub(super) fn push_element(sql: &mut String, text: &str) {
-    sql.push('"');
-    for character in text.chars() {
-        match character {
-            '\'' => sql.push_str("''"),
-            '"' => sql.push_str(r#"\\""#),
-            '\\' => sql.push_str(r"\\\\"),
-            _ => sql.push(character),
-        }
+    pub(super) fn push_array<T: Parameter + 'a>(&mut self, values: impl IntoIterator<Item = T>) {
+        self.0.push((Box::new(Vec::from_iter(values)), T::ARRAY_TYPE));
     }
-    sql.push('"');
-}
 
-fn push_base64(sql: &mut String, state: Option<&[u8]>) {
-    let Some(state) = state else {
-        sql.push_str("NULL");
-        return;
-    };
-    sql.push('"');
-    STANDARD.encode_string(state, sql);
-    sql.push('"');
-}
-
-/// Decodes the server's Base64, which has lines of 76 characters.
-pub(super) fn decode_base64(encoded: &str) -> Result<Bytes, Failure> {
-    let mut state = Vec::with_capacity(encoded.len() / 4 * 3);
-    for line in encoded.lines() {
-        STANDARD.decode_vec(line, &mut state).map_err(|_| malformed())?;
+    pub(super) fn values(&self) -> Vec<&(dyn ToSql + Sync)> {
+        self.0.iter().map(|(value, _)| &**value as &(dyn ToSql + Sync)).collect()
     }
-    Ok(state.into())
+
+    pub(super) fn types(&self) -> Vec<Type> {
+        self.0.iter().map(|(_, kind)| kind.clone()).collect()
+    }
 }
 
-pub(super) fn text(row: &SimpleQueryRow, column: usize) -> Option<&str> {
-    row.try_get(column).ok().flatten()
+/// Converts a count or a time. One beyond the range of `bigint` is as good as endless.
+pub(super) fn bigint(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }
 
-pub(super) fn parsed<T: FromStr>(row: &SimpleQueryRow, column: usize) -> Result<T, Failure> {
-    text(row, column).and_then(|text| text.parse().ok()).ok_or_else(malformed)
+pub(super) fn value<'a, T: FromSql<'a>>(row: &'a Row, column: usize) -> Result<T, Failure> {
+    row.try_get(column).map_err(|_| malformed())
+}
+
+/// Reads a `bigint` that must fit into `T`.
+pub(super) fn number<T: TryFrom<i64>>(row: &Row, column: usize) -> Result<T, Failure> {
+    value::<i64>(row, column)?.try_into().map_err(|_| malformed())
+}
+
+pub(super) fn bytes(row: &Row, column: usize) -> Result<Bytes, Failure> {
+    value(row, column).map(Bytes::copy_from_slice)
 }
 
 pub(super) fn malformed() -> Failure {
     Failure::Unconfirmed("the result does not fit the statement; check the definitions of the tables".to_owned())
-}
-
-/// Returns `text` as an escape string constant.
-pub(super) fn literal(text: &str) -> Result<String, Failure> {
-    if text.contains('\0') {
-        return Err(Failure::NotSent(format!("PostgreSQL cannot store {text:?}, because it contains a NUL character")));
-    }
-    Ok(format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''")))
-}
-
-/// Checks the row of `pg_is_in_recovery()`, and returns those that follow.
-pub(super) fn of_primary(rows: &[SimpleQueryRow]) -> Result<&[SimpleQueryRow], Failure> {
-    let (recovery, rows) = rows.split_first().ok_or_else(malformed)?;
-    if text(recovery, 0) == Some("f") { Ok(rows) } else { Err(Failure::Standby) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_array_escapes_quotes_and_backslashes() {
-        let mut sql = String::new();
-        push_array(&mut sql, "text", &[r#"a\'"}é"#, "NULL"], |sql, text| push_element(sql, text));
-        assert_eq!(sql, r#"E'{"a\\\\''\\"}é","NULL"}'::text[]"#);
-    }
 }

@@ -102,8 +102,8 @@ impl SqliteStore {
             ensure!(folder.is_dir(), "its folder does not exist; create that first");
         }
         let mut writer = connect(path)?;
-        ensure!(!writer.is_readonly(rusqlite::MAIN_DB)?, "it is read-only; check its permissions");
         prepare_file(&mut writer)?;
+        ensure!(!is_read_only(&mut writer)?, "it is read-only; check its permissions");
         writer.execute_batch(CREATE_MESSAGES)?;
         let random: String = writer.query_row("SELECT identity FROM datad_identity", (), |row| row.get(0))?;
         let identity = format!("sqlite:{random}:{}", file_identity(path)?);
@@ -200,6 +200,14 @@ impl Store for SqliteStore {
     fn messages(&self) -> Option<&dyn MessageStore> {
         Some(self)
     }
+
+    async fn swap_heartbeat(&self, id: &StateId, record: Bytes) -> Result<Option<Bytes>, BoxError> {
+        let former = self.load(id).await?;
+        match self.save(id, former.version, record).await {
+            Ok(_) | Err(SaveError::Conflict) => Ok(former.state),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
@@ -240,6 +248,14 @@ fn prepare_file(connection: &mut Connection) -> anyhow::Result<()> {
     };
     ensure!(mode == "wal", "it cannot have a write-ahead log; name a file on a local disk");
     Ok(())
+}
+
+/// Tries a write that changes nothing, without a wait for the lock. The versions of rusqlite have no common function for this.
+fn is_read_only(connection: &mut Connection) -> rusqlite::Result<bool> {
+    connection.busy_timeout(Duration::ZERO)?;
+    let written = connection.execute_batch("DELETE FROM datad_identity WHERE false");
+    connection.busy_handler(Some(wait_for_lock))?;
+    Ok(written.is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::ReadOnly)))
 }
 
 /// Returns whether the database is new, and fails if it is neither new nor ours.
