@@ -128,10 +128,11 @@ def compare_rates(folder: Path, modules: Path) -> None:
             per_second = statistics.median(rates[index] for rates in rounds)
             ratio = statistics.median(rates[index] / rates[0] for rates in rounds)
             print(f"{handler}, {keys}, {system.name}: {per_second:.0f}/s, ratio {ratio:.1f}", flush=True)
-    before = sql("SELECT sum(version) FROM datad_actors")
+    saves = "SELECT sum(version) FROM datad_actors WHERE actor <> 'datad-gossip/hosts'"
+    before = sql(saves)
     transfers = load(postgres, "transfer", "keyed")
     until(lambda: sql("SELECT count(*) FROM datad_messages") == 0)
-    print(f"saves for a transfer: {(sql('SELECT sum(version) FROM datad_actors') - before) / transfers:.2f}")
+    print(f"saves for a transfer: {(sql(saves) - before) / transfers:.2f}")
 
 
 def measure_idle_database() -> str:

@@ -51,6 +51,36 @@ impl Durable for Account {
     }
 }
 
+/// A state of 100 items, of which each call changes one.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Cart {
+    items: Vec<Item>,
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Item {
+    sku: String,
+    quantity: i64,
+}
+
+impl Default for Cart {
+    fn default() -> Self {
+        Self { items: (0..100).map(|number| Item { sku: format!("sku-{number:06}"), quantity: 1 }).collect() }
+    }
+}
+
+impl Durable for Cart {
+    const NAME: &str = "cart";
+    type Id = u64;
+    type Request = usize;
+    type Reply = i64;
+
+    async fn handle(&mut self, index: usize, _: &Context) -> anyhow::Result<i64> {
+        self.items[index].quantity += 1;
+        Ok(self.items[index].quantity)
+    }
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     match std::env::args().nth(1).as_deref() {
@@ -65,7 +95,9 @@ async fn main() -> anyhow::Result<()> {
 async fn on_postgres(nodes: usize, server: &Postgres) -> anyhow::Result<Cluster> {
     let stores: anyhow::Result<Vec<_>> = (0..nodes).map(|_| PostgresStore::connect_lazy(&server.url())).collect();
     let stores = stores?;
-    let setup = move |number: usize, node: datad_gossip::NodeBuilder| node.durable::<Account>(stores[number].clone());
+    let setup = move |number: usize, node: datad_gossip::NodeBuilder| {
+        node.durable::<Account>(stores[number].clone()).durable::<Cart>(stores[number].clone())
+    };
     Ok(Cluster::with_config(nodes, NodeConfig::default(), setup).await?)
 }
 
@@ -78,20 +110,37 @@ async fn compare_rates() -> anyhow::Result<()> {
     pool.get().await?.batch_execute(create).await?;
     let clients = cluster.clients();
     call_each(&clients, 0..10_000, 1).await?;
+    let cart_clients = clients.clone();
     let ask = move |caller: u64, id: u64| {
         let account = clients[caller as usize % clients.len()].durable::<Account>(&id);
         async move { Ok(account.ask(1).await?) }
     };
-    let update = move |_, id| update(pool.clone(), id);
-    for accounts in [10_000, 1] {
-        for _ in 0..ROUNDS {
-            let ours = rate(accounts, ask.clone()).await?;
-            let theirs = rate(accounts, update.clone()).await?;
-            println!(
-                "{accounts} accounts: durable actors {ours:.0}/s, UPDATE {theirs:.0}/s, ratio {:.2}",
-                ours / theirs
-            );
-        }
+    let add_item = move |caller: u64, id: u64| {
+        let cart = cart_clients[caller as usize % cart_clients.len()].durable::<Cart>(&id);
+        async move { Ok(cart.ask(caller as usize).await?) }
+    };
+    compare("10,000 accounts", 10_000, ask.clone(), &pool).await?;
+    compare("one account", 1, ask, &pool).await?;
+    for id in 0..10_000 {
+        add_item(id % CALLERS, id).await?;
+    }
+    compare("10,000 carts of 100 items", 10_000, add_item, &pool).await
+}
+
+async fn compare<F>(
+    name: &str,
+    actors: u64,
+    call: impl Fn(u64, u64) -> F + Clone + Send + 'static,
+    pool: &Pool,
+) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<i64>> + Send,
+{
+    for _ in 0..ROUNDS {
+        let pool = pool.clone();
+        let ours = rate(actors, call.clone()).await?;
+        let theirs = rate(actors, move |_, id| update(pool.clone(), id)).await?;
+        println!("{name}: durable actors {ours:.0}/s, UPDATE {theirs:.0}/s, ratio {:.2}", ours / theirs);
     }
     Ok(())
 }
