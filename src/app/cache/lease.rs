@@ -14,12 +14,12 @@ use tracing::info;
 
 use super::{
     local::{Lease, Local},
-    messages::{Compare, Missed},
+    messages::{Compare, Missed, NO_GROUP},
 };
 use crate::{
     app::services::Retry,
     core::{
-        membership::{Absence, View},
+        membership::Absence,
         services::{Access, Group, Invalidated, Participant, Replay, Standing},
     },
     key::Key,
@@ -30,12 +30,15 @@ const REPLAY_TIMEOUTS: u32 = 2;
 
 impl Local {
     pub(super) fn has_lease(&self, now: Instant) -> bool {
-        let is_valid = |lease: &Lease| now < lease.until && Arc::ptr_eq(&lease.view, &self.shared().lookup.view.load());
-        self.lease.load().as_deref().is_some_and(is_valid)
+        self.label(now).is_some()
     }
 
-    pub(super) fn has_lease_for(&self, view: &Arc<View>, now: Instant) -> bool {
-        self.lease.load().as_deref().is_some_and(|lease| now < lease.until && Arc::ptr_eq(&lease.view, view))
+    /// Returns the digest with which this node labels its values for peers, if it has a lease.
+    pub(super) fn label(&self, now: Instant) -> Option<u64> {
+        let lease = self.lease.load();
+        let is_valid =
+            |lease: &&Lease| now < lease.until && Arc::ptr_eq(&lease.view, &self.shared().lookup.view.load());
+        lease.as_deref().filter(is_valid).map(|lease| lease.label)
     }
 
     /// Waits briefly for a lease. Returns false if the local values must be bypassed, as they always are on an observer.
@@ -66,7 +69,8 @@ impl Local {
         if standing.take_outdated_values() {
             self.store.remove(&Invalidated::All);
         }
-        self.lease.store(until.map(|until| Arc::new(Lease { view: group.view.clone(), until: began + until })));
+        let label = if standing.is_complete(&group) { group.digest } else { NO_GROUP };
+        self.lease.store(until.map(|until| Arc::new(Lease { view: group.view.clone(), until: began + until, label })));
         self.home.announce_absence(&self.id, standing.is_absent(&group).then_some(Absence::Clean));
         (group, standing)
     }
@@ -112,7 +116,12 @@ impl Local {
             let missed = standing.coherence.missed_by(peer);
             (Compare { from, missed, promise, group: group.digest }, standing.coherence.unverified().1)
         };
-        let missed = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await??;
+        let Some(reply) = self.call(peer, &[], &compare, self.shared().context.config.profile.idle_timeout).await
+        else {
+            self.renew().1.note_silence(peer);
+            return None;
+        };
+        let missed = reply?;
         self.renew().1.coherence.told(peer, compare.missed);
         self.catch_up(peer, missed).await;
         self.renew().1.verified(peer, epoch);

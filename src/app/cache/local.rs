@@ -124,6 +124,8 @@ pub(super) enum Stage {
 pub(super) struct Lease {
     pub(super) view: Arc<View>,
     pub(super) until: Instant,
+    /// The digest of the group whose invalidations this node has.
+    pub(super) label: u64,
 }
 
 impl Local {

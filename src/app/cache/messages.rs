@@ -13,6 +13,8 @@ use crate::{
 
 /// The most bytes of keys in one call, with their envelopes. A relayed call may have 256 KiB.
 pub(super) const CALL_BYTES_MAX: usize = 200 << 10;
+/// Takes the place of a group's digest, so that the receiver does not store the value.
+pub(super) const NO_GROUP: u64 = 0;
 /// The size of a [`Found`] beside its value, fields or error.
 const ENVELOPE_BYTES: usize = 160;
 

@@ -301,10 +301,8 @@ impl Local {
     pub(super) async fn admit(&self, reads_details: bool) -> Option<Arrival> {
         let at = Instant::now();
         loop {
-            // The reply must name the group for which the lease was earned.
-            let group = self.group();
-            if self.has_lease_for(&group.view, Instant::now()) {
-                return Some(Arrival { at, group: group.digest, reads_details, codec: self.codec });
+            if let Some(group) = self.label(Instant::now()) {
+                return Some(Arrival { at, group, reads_details, codec: self.codec });
             }
             if !self.acquire_lease().boxed().await {
                 return None;

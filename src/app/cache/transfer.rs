@@ -15,7 +15,7 @@ use super::{
     entry::{Encoded, Entry},
     error::CacheError,
     local::{Loaded, Local},
-    messages::{Details, Found},
+    messages::{Details, Found, NO_GROUP},
     store::Ticket,
 };
 use crate::app::encoding::value::{self, Format};
@@ -60,8 +60,7 @@ impl Arrival {
         Some(Found::Entry {
             value,
             age: entry.age(now),
-            // A digest of no group keeps the receiver from storing it, too.
-            group: if entry.is_foreign { !self.group } else { self.group },
+            group: if entry.is_foreign { NO_GROUP } else { self.group },
             details: self.reads_details.then_some(details),
         })
     }

@@ -71,7 +71,10 @@ impl About<'_> {
         let (severity, predicate) = match (member.state, member.is_stalling(), member.is_aside()) {
             (MemberState::Dead, true, _) => (Severity::Note, "kept stalling before it fell silent"),
             (MemberState::Dead | MemberState::Left | MemberState::Away, ..) | (_, false, false) => return,
-            (_, true, true) => (Severity::Warning, "keeps stalling, and leaves its actors and caches to the others"),
+            (_, true, true) => (
+                Severity::Warning,
+                "keeps stalling, and leaves its actors and caches to the others if they can take them",
+            ),
             (_, true, false) => (Severity::Warning, "keeps stalling, which delays the calls to its actors and caches"),
             (_, false, true) => (Severity::Note, "has stalled, and takes its actors back after a quiet period"),
         };

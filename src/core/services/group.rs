@@ -272,6 +272,8 @@ impl Group {
         }
         match self.serving(key).find_map(|node| self.rivals().find(|rival| rival.node == *node)) {
             Some(rival) => Place::At(rival.node.clone(), rival.version),
+            // A member that is aside takes part again once the view shows that this one leaves.
+            None if is_departing && self.view.is_staying(me) && !self.absent.is_empty() => Place::Undecided,
             None if is_departing => Place::Nowhere,
             None => Place::Undecided,
         }

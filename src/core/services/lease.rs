@@ -6,6 +6,12 @@
 //! **A member that has stalled distrusts its own view.** If it has lost all its peers since a gap, it has probably just been too slow to
 //! hear them. It is then *in doubt*: it has no lease, and completes no invalidation.
 //!
+//! A member that runs only for moments may get no heartbeat out. So two shorter gaps in a row end its lease too, but only once: its peers
+//! then hear that it is late, and give it more time.
+//!
+//! **A peer that returns but does not reply is not met yet.** A member that has run all the time keeps serving, as it did while the peer was
+//! dead. Otherwise one slow peer would make all others load their values again. Its values are not *complete*, so no other member stores them.
+//!
 //! **A member that has stepped aside is absent**, unless it has applied invalidations that the others lack. It then reads as an observer does.
 //! It returns without values, because all members that knew what it has missed may have been replaced.
 //!
@@ -55,6 +61,14 @@ pub(crate) struct Standing {
     resumed: Duration,
     /// The peers from before the recent gaps. It is empty once this member has met any peer since.
     unmet: BTreeSet<Participant>,
+    /// When the latest gap of half a lease ended.
+    woke: Option<Duration>,
+    /// Whether its recent gaps have already made this member compare numbers.
+    is_known_late: bool,
+    /// Whether it has yet to compare numbers because of an interruption of its own.
+    is_interrupted: bool,
+    /// The unverified peers that have failed to reply.
+    unanswered: BTreeSet<Participant>,
     /// Whether the peers may be invalidating without this member, although it is alive.
     is_skipped: bool,
     /// Whether it has returned from that, and still has its values.
@@ -78,6 +92,10 @@ impl Standing {
             without_lease_since: None,
             resumed: now,
             unmet: BTreeSet::new(),
+            woke: None,
+            is_known_late: false,
+            is_interrupted: false,
+            unanswered: BTreeSet::new(),
             is_skipped: false,
             has_outdated_values: false,
             is_unregistered: false,
@@ -94,6 +112,9 @@ impl Standing {
         group: &Group,
         registered_until: Option<Duration>,
     ) -> Option<Duration> {
+        if registered_until.is_none() {
+            self.notice_lateness(now);
+        }
         self.notice_gap(now);
         self.notice_registration(now, registered_until);
         self.promises.retain(|_, until| now < *until);
@@ -104,6 +125,9 @@ impl Standing {
         // With etcd, a member's view does not depend on its own speed.
         self.unmet.retain(|peer| registered_until.is_none() && may_be_running(peer, group));
         self.notice_absence(group);
+        let (unverified, _) = self.coherence.unverified();
+        self.is_interrupted &= !unverified.is_empty();
+        self.unanswered.retain(|peer| registered_until.is_none() && unverified.contains(peer));
         let until = self.lease_end(now, group, registered_until);
         if now < until && self.is_up_to_date(group) {
             self.without_lease_since = None;
@@ -138,6 +162,16 @@ impl Standing {
         std::mem::take(&mut self.has_outdated_values)
     }
 
+    /// Returns whether this member has compared numbers with every peer that may have invalidated without it.
+    pub(crate) fn is_complete(&self, group: &Group) -> bool {
+        self.unverified(group).next().is_none()
+    }
+
+    /// Records that `peer` has not replied to a comparison.
+    pub(crate) fn note_silence(&mut self, peer: &Participant) {
+        self.unanswered.insert(peer.clone());
+    }
+
     /// Records the end of a comparison that began in `epoch`.
     pub(crate) fn verified(&mut self, peer: &Participant, epoch: u64) {
         self.coherence.verified(peer, epoch);
@@ -168,9 +202,31 @@ impl Standing {
         self.promises.keys().all(|peer| group.participants.contains(peer))
     }
 
+    fn interrupt(&mut self) {
+        self.coherence.paused();
+        self.is_interrupted = true;
+    }
+
+    fn notice_lateness(&mut self, now: Duration) {
+        if now < self.checked + self.length / 2 {
+            self.is_known_late &= self.woke.is_some_and(|woke| now < woke + DOUBT_MAX);
+            return;
+        }
+        if self.has_just_woken(self.checked) && !self.is_known_late {
+            self.interrupt();
+            self.is_known_late = true;
+        }
+        self.woke = Some(now);
+    }
+
+    /// Returns whether this member has hardly run between its latest gap and `time`.
+    fn has_just_woken(&self, time: Duration) -> bool {
+        self.woke.is_some_and(|woke| time < woke + self.length / 8)
+    }
+
     fn notice_gap(&mut self, now: Duration) {
         if now >= self.checked + self.length {
-            self.coherence.paused();
+            self.interrupt();
             self.unmet.extend(self.coherence.peers().iter().cloned());
             self.resumed = now;
         } else if now >= self.resumed + DOUBT_MAX {
@@ -182,7 +238,7 @@ impl Standing {
     fn notice_registration(&mut self, now: Duration, registered_until: Option<Duration>) {
         let is_unregistered = registered_until.is_some_and(|until| until <= now);
         if self.is_unregistered && !is_unregistered {
-            self.coherence.paused();
+            self.interrupt();
         }
         self.is_unregistered = is_unregistered;
     }
@@ -191,14 +247,14 @@ impl Standing {
         let is_left_out = group.absent_self().is_some();
         let is_skipped = is_left_out || (self.is_absent(group) && !self.coherence.peers().is_empty());
         if self.is_skipped && !is_skipped {
-            self.coherence.paused();
+            self.interrupt();
             self.has_outdated_values = true;
         }
         self.is_skipped = is_skipped;
     }
 
     fn lease_end(&self, now: Duration, group: &Group, registered_until: Option<Duration>) -> Duration {
-        let until = now + self.length;
+        let until = now + if self.has_just_woken(now) { self.length / 2 } else { self.length };
         let Some(registered_until) = registered_until else { return until };
         match self.confirmed {
             Some((digest, promised)) if digest == group.digest => until.min(promised.max(registered_until)),
@@ -209,10 +265,14 @@ impl Standing {
     fn is_up_to_date(&self, group: &Group) -> bool {
         let me = group.view.me();
         let takes_part = !self.is_skipped && group.on(me).is_some() && !group.is(me, MemberState::Joining);
-        let (unverified, _) = self.coherence.unverified();
-        // A joining member has not completed any invalidation without the others.
-        let is_verified = unverified.iter().all(|peer| group.is(&peer.node, MemberState::Joining));
+        let is_verified = self.unverified(group).all(|peer| self.unanswered.contains(peer) && !self.is_interrupted);
         takes_part && is_verified && !self.coherence.is_behind() && !self.is_in_doubt()
+    }
+
+    /// A joining member has not completed any invalidation without the others.
+    fn unverified<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a Participant> {
+        let (unverified, _) = self.coherence.unverified();
+        unverified.iter().filter(|peer| !group.is(&peer.node, MemberState::Joining))
     }
 }
 

@@ -66,3 +66,12 @@ fn a_paused_host_is_left_out_only_beside_its_witness() {
     let absent = |witness| group("actor/a", &[&format!("{ASIDE},paused:actor:a:1:{witness}"), FIT]).absent.len();
     assert_eq!([witness, !witness].map(absent), [1, 0]);
 }
+
+#[test]
+fn the_last_fit_member_hands_its_actors_to_one_that_is_aside() {
+    let key = Key::new("key").unwrap();
+    let absent = format!("absences,actor/a/1,{ABSENT}");
+    let place = |own| group_of("actor/a", &[(own, "absences,actor/a/1"), (Serving, &absent)]).place(&key, true);
+    assert_eq!(place(Serving), Place::Undecided);
+    assert_eq!(place(Leaving), Place::At(NodeName::new("n1").unwrap(), 1));
+}

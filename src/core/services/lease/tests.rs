@@ -186,3 +186,31 @@ fn a_member_stays_until_all_peers_have_what_it_has_applied_alone() {
     }
     assert!(node.standing.is_absent(&node.group));
 }
+
+#[test]
+fn two_short_gaps_in_a_row_end_the_lease_once() {
+    let mut node = Node::beside(&[Serving]);
+    assert_eq!(node.stand_still(500), Access::Granted);
+    assert_eq!(node.standing.renew(node.now, &node.group, None), Some(node.now + Duration::from_millis(400)));
+    assert_eq!(node.stand_still(500), Access::Wait);
+    node.compare();
+    assert_eq!(node.stand_still(500), Access::Granted);
+    node.run(11_000);
+    node.stand_still(500);
+    assert_eq!(node.stand_still(500), Access::Wait);
+}
+
+#[test]
+fn a_returned_peer_that_does_not_reply_holds_up_only_a_member_that_has_stalled_too() {
+    for (gap_ms, access) in [(0, Access::Granted), (1_000, Access::Wait)] {
+        let mut node = Node::beside(&[Dead]);
+        assert_eq!(node.see(&[Serving]), Access::Wait);
+        node.stand_still(gap_ms);
+        let peer = node.group.peers().next().unwrap().clone();
+        node.standing.note_silence(&peer);
+        assert_eq!(node.renew(), access);
+        assert!(!node.standing.is_complete(&node.group));
+        node.compare();
+        assert!(node.standing.is_complete(&node.group));
+    }
+}
