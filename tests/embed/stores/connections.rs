@@ -37,6 +37,22 @@ async fn stores_work_behind_pgbouncer_and_leave_no_session_state() {
         assert_eq!(count(&other_user, changed).await, 0);
         assert_eq!(count(&other_user, "SELECT count(*) FROM pg_prepared_statements").await, 0);
     }
+
+    // The other user leaves its own search path in all sessions of the pooler.
+    let id = id("public");
+    direct.save(&id, 0, "x".into()).await.unwrap();
+    other_user
+        .batch_execute("CREATE SCHEMA tenant; CREATE TABLE tenant.datad_actors (LIKE datad_actors)")
+        .await
+        .unwrap();
+    for path in ["tenant", "''"] {
+        for _ in 0..6 {
+            other_user.batch_execute(&format!("SET search_path = {path}")).await.unwrap();
+        }
+        for store in &stores {
+            assert_eq!(store.load(&id).await.unwrap(), stored(1, "x"));
+        }
+    }
 }
 
 /// The checks mostly wait for timeouts, so they run together, each in its own database.

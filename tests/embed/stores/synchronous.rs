@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use datad_gossip::{
     Durable, DurableError,
+    admin::Finding,
     durable_actors::{Context, PostgresStore, SaveError, Store, deadpool_postgres::tokio_postgres::Client},
 };
 use futures::future::join_all;
@@ -69,6 +70,9 @@ async fn a_promotion_loses_nothing_that_was_acknowledged_or_shown() {
         assert!(matches!(saved, Err(SaveError::Unknown(_))), "{saved:?}");
         assert_eq!(store.load(&id("plain")).await.unwrap(), stored(1, "old"));
         assert_eq!(account.ask(0).await, Ok(1));
+        assert_not_applied(store.save(&id("plain"), 1, "again".into()).await, "synchronous standby");
+        let names_standby = |finding: &Finding| finding.kind == "store_failing" && finding.message.contains("standby");
+        eventually("it is reported", || async { cluster.client(0).check().await.iter().any(names_standby) }).await;
     };
     tokio::select! {
         result = account.ask_once("second", 100) => panic!("{result:?}"),
@@ -83,7 +87,7 @@ async fn a_promotion_loses_nothing_that_was_acknowledged_or_shown() {
 }
 
 #[tokio::test]
-async fn writes_fail_at_once_while_all_their_connections_wait_for_the_standby() {
+async fn further_writes_fail_at_once_while_commits_wait_for_the_standby() {
     let (primary, standby) = pair().await;
     let pooler = PgBouncer::with_pool_size(&primary, 8).await;
     let direct = PostgresStore::connect(&primary.url()).await.unwrap();

@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::timeout,
 };
 
@@ -39,8 +39,6 @@ pub(super) struct ConnectionShare {
     permits: Arc<Semaphore>,
     connections_max: usize,
     standby: Arc<StandbyWaits>,
-    /// How many of the permits belong to commits that are known to wait for a standby.
-    stuck: watch::Sender<usize>,
 }
 
 impl ConnectionShare {
@@ -55,36 +53,20 @@ impl ConnectionShare {
 
     fn with_permits(pool: &Arc<ConnectionPool>, standby: &Arc<StandbyWaits>, permits: Arc<Semaphore>) -> Arc<Self> {
         let connections_max = permits.available_permits();
-        Arc::new(Self {
-            pool: pool.clone(),
-            permits,
-            connections_max,
-            standby: standby.clone(),
-            stuck: watch::Sender::new(0),
-        })
+        Arc::new(Self { pool: pool.clone(), permits, connections_max, standby: standby.clone() })
     }
 
-    /// Waits for a permit. Returns `None` if all of them wait for a standby, which may take hours.
-    async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
-            return Some(permit);
+    /// Waits for a permit. Returns `None` for a write while the standby is away, which may take hours.
+    async fn acquire(&self, access: Access) -> Option<OwnedSemaphorePermit> {
+        let is_write = access == Access::Write;
+        if is_write && self.standby.is_away() {
+            return None;
         }
-        let mut stuck = self.stuck.subscribe();
         tokio::select! {
             biased;
             permit = self.permits.clone().acquire_owned() => permit.ok(),
-            _ = stuck.wait_for(|count| *count == self.connections_max) => None,
+            () = self.standby.until_away(), if is_write => None,
         }
-    }
-
-    /// Returns once the session of an unanswered write cannot be waiting for a standby any more.
-    async fn outlast_commit(&self) {
-        if !self.standby.has_long_wait().await {
-            return;
-        }
-        self.stuck.send_modify(|count| *count += 1);
-        self.standby.until_no_long_wait().await;
-        self.stuck.send_modify(|count| *count -= 1);
     }
 }
 
@@ -128,8 +110,9 @@ async fn dispatch<R: Request>(
             let Some(call) = receiver.recv().await else { return };
             queue.push_back(call);
         }
-        let Some(permit) = share.acquire().await else {
-            fail::<R>(queue.drain(..).map(|call| call.reply), &Failure::NotSent(WAITS_FOR_STANDBY.to_owned()));
+        let access = queue[0].request.statement().access;
+        let Some(permit) = share.acquire(access).await else {
+            fail::<R>(queue.pop_front().map(|call| call.reply), &Failure::NotSent(WAITS_FOR_STANDBY.to_owned()));
             continue;
         };
         let unanswered = share.connections_max - share.permits.available_permits() - 1;
@@ -193,7 +176,7 @@ async fn execute<R: Request>(
         Err(failure) => fail::<R>(ports, &failure),
     }
     if is_write && is_unanswered {
-        Box::pin(share.outlast_commit()).await;
+        Box::pin(share.standby.outlast_commit()).await;
     }
 }
 

@@ -28,10 +28,7 @@ mod values;
 
 use std::{
     fmt,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -52,11 +49,12 @@ use self::{
     failure::Failure,
     lookups::{ReadHead, ReadOutcome},
     pool::{ApplicationPool, ConnectionPool, ConnectionSource},
+    session::SearchPath,
     settings::Settings,
     standby::StandbyWaits,
     statements::{
-        CreateTable, FIRST_READ_TIMEOUT, Identify, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script, Write,
-        WriteReply,
+        CreateTable, FIRST_READ_TIMEOUT, FindTable, Identify, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script,
+        Write, WriteReply,
     },
 };
 use super::store::{Committed, MessageStore, OldestSnapshot, SaveError, StateId, Store, Stored};
@@ -78,8 +76,10 @@ pub struct PostgresStore(Arc<Database>);
 
 struct Database {
     source: ConnectionSource,
-    /// The table is created only once. If it disappears later, calls fail instead of starting with empty states.
-    has_table: AtomicBool,
+    /// Set once the table is found. If it disappears later, calls fail instead of starting with empty states.
+    search_path: Arc<OnceLock<SearchPath>>,
+    /// Whether the role may not read the server's sessions. Each attempt would be an error in the server's log.
+    is_activity_hidden: AtomicBool,
     has_message_tables: AtomicBool,
     /// Tasks and sockets work only while their runtime runs, so each runtime has its own.
     batchers: Mutex<Vec<(runtime::Id, Arc<Batchers>)>>,
@@ -94,6 +94,7 @@ struct Batchers {
     outcomes: BatcherPair<ReadOutcome>,
     queries: Batcher<Script>,
     updates: Batcher<Script>,
+    find_table: Batcher<FindTable>,
     create_table: Batcher<CreateTable>,
     neighbours: Batcher<Script>,
     identify: Batcher<Identify>,
@@ -145,7 +146,8 @@ impl PostgresStore {
     fn new(source: ConnectionSource) -> Self {
         Self(Arc::new(Database {
             source,
-            has_table: AtomicBool::new(false),
+            search_path: Arc::default(),
+            is_activity_hidden: AtomicBool::new(false),
             has_message_tables: AtomicBool::new(false),
             batchers: Mutex::default(),
         }))
@@ -159,23 +161,24 @@ impl PostgresStore {
         if let Some((_, batchers)) = all.iter().find(|(runtime, _)| *runtime == current) {
             return batchers.clone();
         }
-        let batchers = Arc::new(Batchers::start(self.0.source.clone()));
+        let batchers =
+            Arc::new(Batchers::start(ConnectionPool::new(self.0.source.clone(), self.0.search_path.clone())));
         all.push((current, batchers.clone()));
         batchers
     }
 
     fn ensure_table(&self) -> BoxFuture<'_, anyhow::Result<()>> {
         async move {
-            let created = self.batchers().create_table.call(CreateTable).await;
-            created.context("cannot open or create the table datad_actors")?;
-            self.0.has_table.store(true, Ordering::Relaxed);
+            let found = self.batchers().find_or_create_table().await;
+            let search_path = found.context("cannot open or create the table datad_actors")?;
+            self.0.search_path.get_or_init(|| search_path);
             Ok(())
         }
         .boxed()
     }
 
     async fn ready(&self) -> Result<Arc<Batchers>, BoxError> {
-        if !self.0.has_table.load(Ordering::Relaxed) {
+        if self.0.search_path.get().is_none() {
             self.ensure_table().await.map_err(|error| format!("{error:#}"))?;
         }
         Ok(self.batchers())
@@ -301,8 +304,8 @@ impl fmt::Debug for PostgresStore {
 }
 
 impl Batchers {
-    fn start(source: ConnectionSource) -> Self {
-        let pool = Arc::new(ConnectionPool::new(source));
+    fn start(pool: ConnectionPool) -> Self {
+        let pool = Arc::new(pool);
         let standby = StandbyWaits::new(pool.clone());
         let share = |connections_max| ConnectionShare::new(&pool, &standby, connections_max);
         let writes = [share(4), share(2)];
@@ -317,10 +320,21 @@ impl Batchers {
             outcomes: BatcherPair::start(&reads),
             queries: Batcher::start(&scripts, 1),
             updates: Batcher::start(&scripts, 1),
+            find_table: Batcher::start(&setup, usize::MAX),
             create_table: Batcher::start(&setup, usize::MAX),
             neighbours: Batcher::start(&ConnectionShare::of_checks(&pool, &standby), 1),
             identify: Batcher::start(&setup, usize::MAX),
         }
+    }
+
+    /// Looks first, so that a role needs no right to create anything.
+    async fn find_or_create_table(&self) -> anyhow::Result<SearchPath> {
+        if let Some(schemas) = self.find_table.call_repeatable(FindTable).await? {
+            return Ok(SearchPath(schemas));
+        }
+        self.create_table.call(CreateTable).await?;
+        let schemas = self.find_table.call_repeatable(FindTable).await?;
+        schemas.map(SearchPath).context("the connections of the pool have different search paths")
     }
 }
 

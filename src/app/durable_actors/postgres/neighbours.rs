@@ -1,11 +1,13 @@
 //! The statements by which a host learns who else uses its database.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
+use deadpool_postgres::tokio_postgres::error::SqlState;
 
 use super::{
     PostgresStore,
+    failure::Failure,
     messages::WITHOUT_WAIT,
     statements::{Access, Argument, Script, Statement},
     values::{bytes, number, value},
@@ -53,8 +55,15 @@ impl PostgresStore {
     }
 
     pub(super) async fn find_oldest_snapshot(&self) -> Result<Option<OldestSnapshot>, BoxError> {
+        if self.0.is_activity_hidden.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         let script = Script { statement: OLDEST_SNAPSHOT, arguments: Vec::new() };
-        let rows = self.ready().await?.neighbours.call(script).await?;
+        let result = self.ready().await?.neighbours.call(script).await;
+        if matches!(&result, Err(Failure::Rejected { code, .. }) if *code == SqlState::INSUFFICIENT_PRIVILEGE) {
+            self.0.is_activity_hidden.store(true, Ordering::Relaxed);
+        }
+        let rows = result?;
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(OldestSnapshot {
             holder: value(row, 0)?,

@@ -6,7 +6,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -25,7 +25,7 @@ use tokio::{
 use super::{
     connect::{Connector, OwnSession},
     failure::Failure,
-    session::run_in_transaction,
+    session::{SearchPath, run_in_transaction},
     statements::Statement,
     values::Parameters,
 };
@@ -55,6 +55,7 @@ pub(super) struct ApplicationPool {
 /// The connections of one runtime.
 pub(super) struct ConnectionPool {
     source: ConnectionSource,
+    search_path: Arc<OnceLock<SearchPath>>,
     /// The store's own connections, each with the time of its last reply. The newest is last.
     idle: Mutex<Vec<(Session, Instant)>>,
     in_use: AtomicUsize,
@@ -102,8 +103,8 @@ impl ApplicationPool {
 }
 
 impl ConnectionPool {
-    pub(super) fn new(source: ConnectionSource) -> Self {
-        Self { source, idle: Mutex::default(), in_use: AtomicUsize::new(0), released: Notify::new() }
+    pub(super) fn new(source: ConnectionSource, search_path: Arc<OnceLock<SearchPath>>) -> Self {
+        Self { source, search_path, idle: Mutex::default(), in_use: AtomicUsize::new(0), released: Notify::new() }
     }
 
     /// Prefers a session that already has `statement_timeout`.
@@ -229,7 +230,7 @@ impl Connection {
         {
             return private.run(client, statement, parameters, timeout).await;
         }
-        run_in_transaction(self.client(), statement, parameters, timeout).await
+        run_in_transaction(self.client(), self.pool.search_path.get(), statement, parameters, timeout).await
     }
 
     /// Keeps the connection for another statement.

@@ -26,6 +26,10 @@ const SETTINGS: [&str; 3] = ["enable_seqscan = off", "enable_bitmapscan = off", 
 /// A node that is paused between its statement and its `COMMIT` loses its row locks after this time.
 const IDLE_IN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The schemas in which the store has first found its table, as the server has quoted them. Another user of a shared session may have left
+/// others, as `pg_dump` does.
+pub(super) struct SearchPath(pub(super) String);
+
 /// What the store has changed in a session that nobody else uses.
 pub(super) struct PrivateSession {
     pub(super) statement_timeout: Duration,
@@ -71,11 +75,12 @@ impl PrivateSession {
 /// Runs `statement` in a transaction of its own, which leaves nothing in the session.
 pub(super) async fn run_in_transaction(
     client: &Client,
+    search_path: Option<&SearchPath>,
     statement: &Statement,
     parameters: &Parameters<'_>,
     timeout: Duration,
 ) -> Result<Vec<Row>, Failure> {
-    let preamble = preamble(statement, timeout);
+    let preamble = preamble(statement, search_path, timeout);
     let typed = Vec::from_iter(parameters.values().into_iter().zip(parameters.types()));
     // The driver sends each message when its future is first polled. After an error, `COMMIT` rolls back.
     let (begun, rows, committed) = futures::join!(
@@ -107,7 +112,7 @@ pub(super) fn column(messages: &[SimpleQueryMessage], index: usize) -> Option<&s
 
 /// A read checks for a standby each time, because a pooler can change the server behind a connection. The check precedes the read's
 /// snapshot, so a promotion between the two is harmless.
-fn preamble(statement: &Statement, timeout: Duration) -> String {
+fn preamble(statement: &Statement, search_path: Option<&SearchPath>, timeout: Duration) -> String {
     let mut sql = format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};",
         timeout.as_millis(),
@@ -117,6 +122,9 @@ fn preamble(statement: &Statement, timeout: Duration) -> String {
         sql.push_str(" SET LOCAL ");
         sql.push_str(setting);
         sql.push(';');
+    }
+    if let Some(SearchPath(schemas)) = search_path {
+        sql.push_str(&format!(" SET LOCAL search_path = {schemas};"));
     }
     if statement.access == Access::Read {
         sql.push_str(" SELECT pg_is_in_recovery()");

@@ -23,7 +23,15 @@ pub(super) const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// The states that the loads of a batch return together, and the size of a batch of writes. A larger state travels alone.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// The check spares a role the right to create tables. The lock orders nodes that start together.
+const FIND_TABLE: Statement = Statement {
+    access: Access::Unchecked,
+    ..Statement::read(
+        "SELECT string_agg(quote_ident(name), ', ' ORDER BY place) FROM unnest(current_schemas(false)) WITH ORDINALITY AS path (name, place)
+        WHERE to_regclass('datad_actors') IS NOT NULL",
+    )
+};
+
+/// The lock orders nodes that start together.
 const CREATE: Statement = Statement::write(
     r#"DO $$ BEGIN IF to_regclass('datad_actors') IS NULL THEN
     PERFORM pg_advisory_xact_lock(hashtext('datad_actors'));
@@ -243,6 +251,25 @@ impl Request for Read {
             };
         }
         Ok(replies)
+    }
+}
+
+/// Returns the session's search path, if that has the table.
+#[derive(Clone)]
+pub(super) struct FindTable;
+
+impl Request for FindTable {
+    type Reply = Option<String>;
+
+    const IS_ROW: bool = false;
+
+    fn statement(&self) -> Statement {
+        FIND_TABLE
+    }
+
+    fn replies(batch: &[Self], rows: Vec<Row>) -> Result<Vec<Option<String>>, Failure> {
+        let schemas = value(rows.first().ok_or_else(malformed)?, 0)?;
+        Ok(vec![schemas; batch.len()])
     }
 }
 
