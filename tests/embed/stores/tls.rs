@@ -38,7 +38,7 @@ hostssl all by_certificate 127.0.0.1/32 cert
 
 /// Options, and a part of the error if they must fail. Files are in the server's folder.
 const WITH_ANY_CERTIFICATE: [(&str, Option<&str>); 19] = [
-    ("sslmode=disable", Some("no encryption")),
+    ("sslmode=disable", Some("no pg_hba.conf entry")),
     ("sslmode=allow", None),
     ("", None),
     ("sslmode=require channel_binding=require", None),
