@@ -16,7 +16,7 @@ from .workflow import RECIPES, Outcome, Workflow
 
 # By default, metadata expires after 60 s and an absence after 30 s.
 LONGEST_TTL_SECONDS = 62
-# A client may lose this much time to failing validations, but it must not wait for the request timeout of 60 s.
+# A client may lose this much time to the failing validations of one origin, but it must not wait for the request timeout of 60 s.
 OUTAGE_DELAY_SECONDS_MAX = 45
 # Before a removal counts, a node probes the other held names of its origin, to rule out an outage.
 OTHER_NAMES_MAX = 5
@@ -104,7 +104,8 @@ class Trial:
                 if not is_outage:
                     check_traffic(found, direct, is_held, probes)
                 # These installs are too short for a tight bound; speed.py has the measurements.
-                seconds_max = 2 * direct.seconds + (OUTAGE_DELAY_SECONDS_MAX if is_outage else 2)
+                origins = 2 if workflow.recipe.has_two_origins else 1
+                seconds_max = 2 * direct.seconds + (origins * OUTAGE_DELAY_SECONDS_MAX if is_outage else 2)
                 if self.report.judges_time and found.seconds > seconds_max:
                     raise Failure("too slow")
 
@@ -212,7 +213,8 @@ def workflows(lab: Lab, report: Report, *, has_lower_tier: bool = False) -> None
     with outlasting_ttls():
         trial.cluster.nodes[0].start()
         trial.change_origins(None)
-    trial.compare("removed", probes=OTHER_NAMES_MAX)
+    # Each tier probes by itself, and the lower one's probes may show the upstream a further removal.
+    trial.compare("removed", probes=OTHER_NAMES_MAX * (3 if has_lower_tier else 1))
     if has_lower_tier:
         trial.empty_lower_tier()
         trial.compare("removed, emptied", probes=OTHER_NAMES_MAX)
