@@ -210,6 +210,7 @@ impl Store for SqliteStore {
     }
 }
 
+#[allow(unused_mut, reason = "older versions of rusqlite need no `mut`")]
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
     let mut connection = Connection::open(path)?;
     connection.busy_handler(Some(wait_for_lock))?;
