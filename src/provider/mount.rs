@@ -60,6 +60,11 @@ pub(crate) trait Frontend: Send + Sync {
         self.denial(rules, key).is_none()
     }
 
+    /// Returns whether the cluster has made `key` itself, so that no request for it reaches the origin.
+    fn is_derived(&self, _key: &Key) -> bool {
+        false
+    }
+
     /// Returns whether the origin may change `key`, as it does an index or a tag.
     fn is_mutable(&self, _key: &Key) -> bool {
         false

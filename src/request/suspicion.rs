@@ -92,7 +92,8 @@ async fn second_key(shared: &Shared, key: &Key) -> Option<Key> {
     let prefix = if origin.is_empty() { String::new() } else { format!("{origin}/") };
     let known = ports.registry.keys(Which::All, None, &prefix, CANDIDATES_MAX).await.unwrap_or_default();
     let mut candidates = Vec::from_iter(last_good.into_iter().chain(known));
-    candidates.retain(|other| other != key && Block::parse(other).is_none());
+    let is_derived = |other: &Key| context.mount_of(other).is_some_and(|mount| mount.0.is_derived(other));
+    candidates.retain(|other| other != key && Block::parse(other).is_none() && !is_derived(other));
     candidates.retain(|other| routing.origins.name_of(other) == origin && !lookup.ready_holders(other).is_empty());
     let is_metadata = |other: &Key| context.mount_of(other).is_some_and(|mount| mount.0.is_mutable(other));
     candidates.into_iter().min_by_key(|other| !is_metadata(other))

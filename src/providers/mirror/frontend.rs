@@ -15,6 +15,7 @@ use super::{
     exchange::{Exchange, Reply, copy_freshness},
     gate::Gate,
     gzip::{self, Compressor},
+    outage::generations,
     site::{TOO_LONG, base_name},
 };
 use crate::{
@@ -162,6 +163,10 @@ impl Frontend for MirrorFrontend {
     fn is_handshake(&self, key: &Key) -> bool {
         let path = self.engine.site.resource(key).path;
         path == UNMIRRORED || self.engine.preset.handshake() == Some(path)
+    }
+
+    fn is_derived(&self, key: &Key) -> bool {
+        generations::is_history(key)
     }
 
     fn is_mutable(&self, key: &Key) -> bool {

@@ -25,7 +25,7 @@ use crate::{
         get,
         hub::{Hub, content, pull},
         mock::{Mock, response},
-        registry::{ABBREVIATED, RELOAD, Registry},
+        registry::{ABBREVIATED, RELOAD, Registry, sha256},
         request,
     },
 };
@@ -405,4 +405,29 @@ async fn a_lower_tier_gives_its_copy_within_27_s_whatever_hangs() {
         assert!(found.text().contains("1.0.0") && is_stale(&found), "{is_held} {does_upstream_hang}: {found:?}");
         assert!((20..27).contains(&waited), "{is_held} {does_upstream_hang}: the paused clock advanced by {waited} s");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn apt_falls_back_as_soon_as_its_origin_is_down() {
+    const RELEASE: &str = "/apt/dists/s/InRelease";
+    let origin = Registry::start().await;
+    let delay = Delay::default();
+    let cluster = Nodes::start(1, &delay.of(&origin.router), "apt=URL max-age=1s").await;
+    let node = &cluster.nodes[0];
+    for version in ["1", "2"] {
+        origin.put("/dists/s/main/Packages", version);
+        origin
+            .put("/dists/s/InRelease", format!("Version: {version}\nSHA256:\n {} 1 main/Packages\n", sha256(version)));
+        request(node, "GET", RELEASE, RELOAD).await;
+        if version == "1" {
+            assert_eq!(get(node, "/apt/dists/s/main/Packages").await.text(), "1");
+        }
+        cluster.until_stored().await;
+    }
+    sleep(seconds(10)).await;
+    delay.set("", HANG);
+    let began = Instant::now();
+    let found = get(node, RELEASE).await;
+    assert!(found.text().contains("Version: 1"), "{found:?}");
+    assert!(began.elapsed().as_secs() < 27, "the paused clock has advanced by {:?}", began.elapsed());
 }
