@@ -1,6 +1,7 @@
 //! What durable actors cost. All nodes run in this process, each with connections of its own to a local PostgreSQL.
 //!
 //! ```sh
+//! export RUSTFLAGS=  # without the instrumentation of tokio that the simulator needs
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- rate     # deposits, against one UPDATE each
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- first    # the CPU time of a first call on ten nodes
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
