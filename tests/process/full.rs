@@ -81,6 +81,12 @@ impl SmallDisk {
     pub(super) fn make_room(&self) {
         std::fs::remove_file(self.ballast()).unwrap();
     }
+
+    fn double(&self) {
+        let options = format!("remount,size={}m", 2 * DISK_MIB);
+        let mounted = Command::new("mount").args(["-o", &options]).arg(self.0.path()).output().unwrap();
+        assert!(mounted.status.success(), "{}", String::from_utf8_lossy(&mounted.stderr));
+    }
 }
 
 impl Drop for SmallDisk {
@@ -233,6 +239,8 @@ async fn a_repository_that_does_not_fit_on_a_disk_goes_elsewhere_until_there_is_
     n2.ask(&["update", &old, "--wait"]).await.unwrap();
     let clone = Checkout::clone(n2.http, &format!("/{old}"), &[]).await.unwrap();
     assert_eq!(std::fs::metadata(clone.path.join("blob")).unwrap().len(), LARGE_BYTES as u64);
+    // Two repositories take half of the disk, and a third does not fit while the updated one is repacked.
+    disk.double();
     let later = of_n1(&cluster, "later", 1).await.remove(0);
     upstream.create(&later, &[("blob", &large)]).await;
     Checkout::clone(n2.http, &format!("/{later}"), &[]).await.unwrap();
