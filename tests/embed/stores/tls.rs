@@ -52,7 +52,8 @@ const WITH_ANY_CERTIFICATE: [(&str, Option<&str>); 19] = [
     ("sslrootcert=system", Some("certificate")),
     ("user=plain sslmode=disable", None),
     ("user=plain sslmode=prefer", None),
-    ("user=plain sslmode=require", Some("SSL encryption")),
+    // "SSL encryption", or "SSL on" before version 14.
+    ("user=plain sslmode=require", Some(r#"database "postgres", SSL "#)),
     ("user=by_certificate sslmode=require sslcert=./client.crt sslkey=./client.key", None),
     ("user=by_certificate sslmode=require sslcert=./client.crt sslkey=./ca.key", Some("does not belong")),
     ("user=by_certificate sslmode=require sslcert=./client.crt sslkey=./missing.key", Some("missing.key")),
@@ -74,7 +75,8 @@ async fn tls_options_work_as_in_libpq() {
     std::fs::write(folder.join("data/pg_hba.conf"), ACCESS).unwrap();
     server.listen("127.0.0.1");
     let roles = "CREATE USER encrypted SUPERUSER PASSWORD 'secret'; CREATE USER plain SUPERUSER; CREATE USER by_certificate SUPERUSER";
-    execute(&server.url(), roles).await;
+    // Before version 14, the default is MD5.
+    execute(&server.url(), &format!("SET password_encryption = 'scram-sha-256'; {roles}")).await;
     check(folder, port, "user=plain", None).await;
     check(folder, port, "user=plain sslmode=require", Some("does not support TLS")).await;
 
