@@ -30,6 +30,8 @@ pub(super) const STALLING: u8 = 2;
 const STEPS_ASIDE: u8 = 3;
 /// A series ends after this many rounds without a stall: 10 s in a data centre.
 const SERIES_ROUNDS: u32 = 50;
+/// A node steps aside only within a fifth of that time after a stall. Later, the cause may have moved to another member.
+const DECISION_PARTS: u32 = 5;
 /// The first quiet period, in such times. It doubles with each relapse.
 const QUIET_SERIES: u32 = 3;
 const DOUBLINGS_MAX: u32 = 5;
@@ -117,9 +119,10 @@ impl Stalls {
         if quiet_for >= self.quiet_period_after(DOUBLINGS_MAX + 1) {
             self.episodes = 0;
         }
+        let is_still_stalling = self.count >= STEPS_ASIDE && quiet_for < self.series_gap / DECISION_PARTS;
         match self.stage {
             Stage::Aside | Stage::Needed if quiet_for >= self.quiet_period() => self.stage = Stage::TakingPart,
-            Stage::TakingPart if self.count >= STEPS_ASIDE => self.consider_stepping_aside(substitute()),
+            Stage::TakingPart if is_still_stalling => self.consider_stepping_aside(substitute()),
             Stage::Aside => self.consider_returning(now, substitute()),
             Stage::TakingPart | Stage::Needed => {}
         }

@@ -13,7 +13,7 @@
 //! dead. Otherwise one slow peer would make all others load their values again. Its values are not *complete*, so no other member stores them.
 //!
 //! **A member that has stepped aside is absent**, unless it has applied invalidations that the others lack. It then reads as an observer does.
-//! It returns without values, because all members that knew what it has missed may have been replaced.
+//! It keeps its values only if a *witness* has taken part all the time. Otherwise all members that knew what it has missed may be gone.
 //!
 //! With etcd, a member whose record has expired is dropped by the others, but sees no change. It then serves values only while all peers
 //! confirm its group. Each confirmation is a promise to count no invalidation without it for a short time.
@@ -30,7 +30,10 @@ use super::{
     coherence::Coherence,
     group::{Group, Participant},
 };
-use crate::{config::Profile, core::membership::MemberState};
+use crate::{
+    config::Profile,
+    core::membership::{Member, MemberState},
+};
 
 /// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
 const WAIT_TIMEOUTS: u32 = 2;
@@ -71,7 +74,11 @@ pub(crate) struct Standing {
     unanswered: BTreeSet<Participant>,
     /// Whether the peers may be invalidating without this member, although it is alive.
     is_skipped: bool,
-    /// Whether it has returned from that, and still has its values.
+    /// Whether that has ended, but it has yet to compare numbers.
+    is_returning: bool,
+    /// The peers of its latest lease that have taken part ever since, each with the number of its own returns.
+    witnesses: BTreeMap<Participant, u64>,
+    /// Whether it has returned without a witness, and still has its values.
     has_outdated_values: bool,
     /// Whether this member's record in etcd may have expired.
     is_unregistered: bool,
@@ -97,6 +104,8 @@ impl Standing {
             is_interrupted: false,
             unanswered: BTreeSet::new(),
             is_skipped: false,
+            is_returning: false,
+            witnesses: BTreeMap::new(),
             has_outdated_values: false,
             is_unregistered: false,
             confirmed: None,
@@ -131,6 +140,8 @@ impl Standing {
         let until = self.lease_end(now, group, registered_until);
         if now < until && self.is_up_to_date(group) {
             self.without_lease_since = None;
+            self.is_returning = false;
+            self.witnesses = self.verified_peers(group);
             return Some(until);
         }
         self.without_lease_since.get_or_insert(now);
@@ -157,7 +168,7 @@ impl Standing {
         group.view.is_aside() && !self.coherence.has_unshared()
     }
 
-    /// Returns true once after each return from an absence. The values have to be dropped before the lease is used.
+    /// Returns true once after each return from an absence without a witness. The values have to be dropped before the lease is used.
     pub(crate) fn take_outdated_values(&mut self) -> bool {
         std::mem::take(&mut self.has_outdated_values)
     }
@@ -248,9 +259,23 @@ impl Standing {
         let is_skipped = is_left_out || (self.is_absent(group) && !self.coherence.peers().is_empty());
         if self.is_skipped && !is_skipped {
             self.interrupt();
-            self.has_outdated_values = true;
+            self.is_returning = true;
         }
         self.is_skipped = is_skipped;
+        if is_skipped || self.is_returning {
+            self.witnesses
+                .retain(|peer, returns| group.participants.contains(peer) && returns_of(peer, group) == *returns);
+        }
+        if self.is_returning && self.witnesses.is_empty() {
+            self.is_returning = false;
+            self.has_outdated_values = true;
+        }
+    }
+
+    fn verified_peers(&self, group: &Group) -> BTreeMap<Participant, u64> {
+        let (unverified, _) = self.coherence.unverified();
+        let verified = group.peers().filter(|peer| !unverified.contains(peer));
+        verified.map(|peer| (peer.clone(), returns_of(peer, group))).collect()
     }
 
     fn lease_end(&self, now: Duration, group: &Group, registered_until: Option<Duration>) -> Duration {
@@ -274,6 +299,10 @@ impl Standing {
         let (unverified, _) = self.coherence.unverified();
         unverified.iter().filter(|peer| !group.is(&peer.node, MemberState::Joining))
     }
+}
+
+fn returns_of(peer: &Participant, group: &Group) -> u64 {
+    group.view.member(&peer.node).map_or(0, Member::returns)
 }
 
 /// Returns false if `peer` is known to have stopped, or to have left the group.

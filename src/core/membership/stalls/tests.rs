@@ -53,6 +53,14 @@ fn only_a_series_of_stalls_beside_a_ready_substitute_makes_a_node_step_aside() {
 }
 
 #[test]
+fn a_node_whose_stalls_have_ended_stays_when_a_substitute_becomes_ready() {
+    let mut node = Node::new();
+    node.stall(3, Substitute::Staying);
+    node.run(2, Substitute::Staying);
+    assert!(!node.run(20, Substitute::Ready));
+}
+
+#[test]
 fn the_quiet_period_grows_with_each_relapse_up_to_a_bound_and_is_forgotten_later() {
     let mut node = Node::new();
     let periods = [(); 7].map(|()| {

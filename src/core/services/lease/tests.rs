@@ -159,7 +159,7 @@ fn late_rounds_earlier_deaths_goodbyes_and_etcd_cause_no_doubt() {
 }
 
 #[test]
-fn a_member_that_steps_aside_serves_nothing_and_returns_without_values() {
+fn a_member_that_steps_aside_serves_nothing_and_keeps_its_values_beside_a_witness() {
     let mut node = Node::beside(&[Serving]);
     for announced in ["aside", "aside,absent:cache:a:1:"] {
         node.group = group_announcing(announced, &[Serving]);
@@ -167,9 +167,22 @@ fn a_member_that_steps_aside_serves_nothing_and_returns_without_values() {
         assert!(node.standing.is_absent(&node.group) && !node.standing.take_outdated_values());
     }
     assert_eq!(node.see(&[Serving]), Access::Wait);
-    assert!(!node.standing.is_absent(&node.group) && node.standing.take_outdated_values());
+    assert!(!node.standing.is_absent(&node.group));
     assert_eq!(node.compare(), Access::Granted);
     assert!(!node.standing.take_outdated_values());
+}
+
+#[test]
+fn a_member_returns_without_values_if_its_witness_is_gone_before_they_have_compared_numbers() {
+    for is_gone_early in [true, false] {
+        let mut node = Node::beside(&[Serving, Dead]);
+        node.group = group_announcing("aside", &[if is_gone_early { Dead } else { Serving }, Serving]);
+        assert_eq!(node.compare(), Access::Bypass);
+        assert_eq!(node.see(&[Serving, Serving]), Access::Wait);
+        assert_eq!(node.standing.take_outdated_values(), is_gone_early);
+        node.see(&[Left, Serving]);
+        assert_eq!(node.standing.take_outdated_values(), !is_gone_early);
+    }
 }
 
 #[test]
