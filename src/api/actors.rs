@@ -109,6 +109,15 @@ pub struct Discarded {
     pub message: String,
 }
 
+/// The response of `DELETE /-/actors/TYPE/messages`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct DiscardedAll {
+    /// How many messages and timers were deleted.
+    pub count: u64,
+}
+
 impl From<Page<ActorId>> for ActorIds {
     fn from(page: Page<ActorId>) -> Self {
         Self { ids: page.items.iter().map(ActorId::to_string).collect(), next: page.next.as_ref().map(cursor_text) }

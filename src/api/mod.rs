@@ -44,7 +44,7 @@ pub(crate) use self::actors::parse_cursor;
 #[cfg(any(feature = "metrics", test))]
 pub(crate) use self::members::state_name;
 pub use self::{
-    actors::{Actor, ActorIds, ActorMessage, ActorMessages, ActorState, Discarded},
+    actors::{Actor, ActorIds, ActorMessage, ActorMessages, ActorState, Discarded, DiscardedAll},
     app::{ActorError, ActorFigures, ActorQueue, ActorSummary, App, CacheFigures, CacheSummary, DurableFigures},
     keys::{
         Children, Covered, Data, DenyRule, Explanation, History, Holding, IntentAck, Listed, Location, NodeReport, Pin,

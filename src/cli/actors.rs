@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use datad_gossip::{
-    api::{Actor, ActorIds, ActorMessage, ActorMessages, App, Discarded, printable, shortened},
+    api::{Actor, ActorIds, ActorMessage, ActorMessages, App, Discarded, DiscardedAll, printable, shortened},
     durable_actors::MessageId,
 };
 use reqwest::Method;
@@ -44,6 +44,9 @@ pub(crate) struct Actors {
     /// Delete this message or timer of the actor, so that it never takes effect
     #[arg(long, value_name = "MESSAGE", requires = "id", conflicts_with = "pending")]
     discard: Option<MessageId>,
+    /// Delete all messages and timers that wait for the actor
+    #[arg(long, requires = "id", conflicts_with_all = ["pending", "discard"])]
+    discard_all: bool,
     #[command(flatten)]
     ask: Ask,
 }
@@ -68,6 +71,12 @@ pub(super) async fn actors(options: &Actors) -> Result<(), Failure> {
     if let Some(message) = options.discard {
         let document = ask.endpoint.change(Method::DELETE, &format!("{route}/messages/{message}"), &query).await?;
         return print(document, ask.json, |done: &Discarded| format!("discarded the message {}", done.message));
+    }
+    if options.discard_all {
+        let document = ask.endpoint.change(Method::DELETE, &format!("{route}/messages"), &query).await?;
+        return print(document, ask.json, |done: &DiscardedAll| {
+            format!("messages and timers discarded: {}", done.count)
+        });
     }
     if options.pending {
         return list_messages(ask, &format!("{route}/messages"), &query).await;

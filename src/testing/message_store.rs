@@ -1,12 +1,12 @@
 //! The part of the conformance suite for a store's messages, timers and outcomes.
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 
 use crate::{
     app::durable_actors::{
-        Change, Committed, DueQueue, MessageId, MessageStore, MessageSupport, NewMessage, NewOutcome, QueueId,
-        SaveError, StateChange, StateId, Store,
+        Attempt, Change, Committed, DueQueue, MessageId, MessageStore, MessageSupport, NewMessage, NewOutcome, QueueId,
+        SaveError, StateChange, StateId, Store, StoredMessage,
     },
     provider::BoxError,
     world::{Machine, World},
@@ -36,6 +36,10 @@ pub(super) async fn check(states: &dyn Store) -> Checked {
     suite.conflicts().await?;
     suite.timers().await?;
     suite.outcomes().await?;
+    suite.backlog().await?;
+    if store.now_ms().await?.is_some() {
+        suite.attempts().await?;
+    }
     for _ in 0..10 {
         suite.race().await?;
     }
@@ -142,6 +146,64 @@ impl Suite<'_> {
         Ok(())
     }
 
+    async fn backlog(&self) -> Checked {
+        let id = self.id("backlog");
+        let other = self.id("backlog-2");
+        let queues = [id.queue("a/1".to_owned()), id.queue("z/1".to_owned()), other.queue("a/1".to_owned())];
+        let mut change = setting(&id, "t", HOUR_MS);
+        change.sent = queues.iter().flat_map(|queue| [message(queue, None), message(queue, None)]).collect();
+        self.save(&id, &change).await?;
+        let behind = DueQueue { due_ms: 0, queue: id.queue("~".to_owned()), overdue_ms: None };
+        let next = self.store.due(ACTOR, Some(&behind), 1).await?.pop();
+        require(
+            next.is_some_and(|next| next.queue == queues[2]),
+            "`due` must continue after an entry that does not exist",
+        )?;
+        let types = self.store.overdue_types().await?;
+        let listed = types.iter().filter(|(actor, _)| actor == ACTOR).count();
+        require(listed == 1 || types.is_empty(), "`overdue_types` must list a type with a due row once")?;
+        let counts = [self.store.discard_many(&id, 3).await?, self.store.discard_many(&id, 3).await?];
+        require(counts == [3, 2], "`discard_many` must delete the receiver's rows, up to its limit")?;
+        require(self.store.discard_many(&other, 3).await? == 2, "`discard_many` must compare the receiver")
+    }
+
+    async fn attempts(&self) -> Checked {
+        let id = self.id("attempts");
+        let queues = Vec::from_iter((0..5).map(|number| id.queue(format!("a/{number}"))));
+        let sent = Vec::from_iter(queues.iter().map(|queue| message(queue, None)));
+        self.save(&id, &sending(&sent)).await?;
+        self.store.postpone(sent[0].id, 0, ODD_TEXT).await?;
+        let before = self.rows(&id).await?;
+        let now_ms = self.store.now_ms().await?.unwrap_or_default();
+        require(now_ms.abs_diff(before[0].created_ms) < HOUR_MS, "`now_ms` must be by the clock of the rows")?;
+        let attempts = Vec::from_iter(
+            (1..)
+                .zip(&before)
+                .map(|(number, row)| Attempt { delay_ms: number * HOUR_MS, ..Attempt::new(row, ODD_TEXT, 0.0) }),
+        );
+        for _ in 0..2 {
+            try_join_all(attempts.iter().map(|attempt| self.store.record_attempt(attempt))).await?;
+        }
+        let is_recorded = |(row, attempt): (&StoredMessage, &Attempt)| {
+            row.failures == attempt.failures + 1 && row.error.as_ref() == Some(&attempt.note)
+        };
+        require(self.rows(&id).await?.iter().zip(&attempts).all(is_recorded), "an attempt must count as one failure")?;
+        let unended = self.store.unended_attempts(ACTOR, 2 * HOUR_MS, 1_000).await?;
+        let own = unended.iter().filter(|(queue, _)| queue.id == id.id).map(|(_, row)| row.id);
+        require(
+            own.eq([sent[1].id, sent[0].id]),
+            "`unended_attempts` must list those within its time, the latest first",
+        )?;
+
+        self.store.postpone(sent[4].id, HOUR_MS, "another host has failed").await?;
+        try_join_all(attempts.iter().map(|attempt| self.store.take_back_attempt(attempt))).await?;
+        let after = self.rows(&id).await?;
+        require(after[..4] == before[..4], "an attempt that is taken back must leave no trace")?;
+        require(after[4].failures == 2, "a row that has changed since an attempt must stay as it is")?;
+        self.store.discard_many(&id, sent.len()).await?;
+        self.store.take_back_attempt(&attempts[0]).await
+    }
+
     async fn outcomes(&self) -> Checked {
         let id = self.id("outcomes");
         for key in [ODD_TEXT, "expired"] {
@@ -200,6 +262,11 @@ impl Suite<'_> {
 
     async fn head(&self, queue: &QueueId) -> Result<Vec<MessageId>, BoxError> {
         Ok(self.store.head(queue, 100).await?.messages.iter().map(|message| message.id).collect())
+    }
+
+    async fn rows(&self, id: &StateId) -> Result<Vec<StoredMessage>, BoxError> {
+        let rows = self.store.pending(&id.queue(String::new()), 0, 100).await?;
+        Ok(rows.into_iter().filter(|(queue, _)| queue.id == id.id).map(|(_, row)| row).collect())
     }
 
     /// Lists this run's overdue queues, in small pages.

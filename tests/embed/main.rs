@@ -42,6 +42,7 @@ mod cache_outages;
 mod client;
 mod counter;
 mod durable;
+mod durable_backlog;
 mod durable_hosts;
 mod durable_messages;
 mod handoff;

@@ -177,4 +177,6 @@ async fn inspect_and_discard(shop: &Shop) {
     assert_has(&shop.admin(&["actors", "card", "13", "--discard", message]).await, &["discarded"]);
     assert_has(&shop.admin(&["actors", "card", "13", "--discard", message]).await, &["No such message"]);
     assert_has(&shop.admin(&["actors", "card", "13"]).await, &["no pending messages"]);
+    assert_has(&shop.anyone(&["actors", "card", "13", "--discard-all"]).await, &["requires a token"]);
+    assert_has(&shop.admin(&["actors", "card", "13", "--discard-all"]).await, &["discarded: 0"]);
 }

@@ -1,6 +1,7 @@
 //! Built-in applications, which use the library as its guide says and check what `docs/guarantees.md` promises.
 
 mod availability;
+mod backlog;
 mod cache;
 mod carts;
 mod durable;
@@ -19,6 +20,7 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Carts => carts::application(script),
         BuiltinApp::Durable => durable::application(script),
         BuiltinApp::Messages => messages::application(script),
+        BuiltinApp::Backlog => return backlog::application(script),
         BuiltinApp::Packages => return packages::application(script),
         BuiltinApp::Pods => return pods::application(script),
     };

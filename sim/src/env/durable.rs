@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
     durable_actors::{
-        self, Change, Committed, DueQueue, MessageId, MessageStore, MessageSupport, QueueHead, QueueId, SaveError,
-        StateChange, StateId, Stored, StoredMessage,
+        self, Attempt, Change, Committed, DueQueue, MessageId, MessageStore, MessageSupport, QueueHead, QueueId,
+        SaveError, StateChange, StateId, Stored, StoredMessage,
     },
     provider::BoxError,
 };
@@ -109,6 +109,34 @@ impl MessageStore for Store {
         let prefix = format!("durable/{}/", after.actor);
         let ids = self.list::<Bytes>(&prefix).await?.into_keys().map(|row| row[prefix.len()..].to_owned());
         Ok(ids.filter(|id| *id > after.id).take(limit).collect())
+    }
+
+    async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
+        Ok(self.connection.poll(|| Some(self.connection.unix_ms())).await?)
+    }
+
+    async fn record_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        self.connection.note(&format!("records an attempt of message {}", attempt.message));
+        Ok(self.connection.poll(|| lock(&self.messages).record_attempt(attempt, self.connection.unix_ms())).await?)
+    }
+
+    async fn take_back_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        self.connection.note(&format!("takes back an attempt of message {}", attempt.message));
+        Ok(self.connection.poll(|| lock(&self.messages).take_back_attempt(attempt)).await?)
+    }
+
+    async fn unended_attempts(
+        &self,
+        actor: &'static str,
+        within_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        let search = || lock(&self.messages).unended_attempts(actor, within_ms, limit, self.connection.unix_ms());
+        Ok(self.connection.poll(search).await?)
+    }
+
+    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError> {
+        Ok(self.connection.poll(|| lock(&self.messages).overdue_types(self.connection.unix_ms())).await?)
     }
 }
 

@@ -186,6 +186,12 @@ impl Env {
         }
     }
 
+    /// Crashes this machine, as a stack overflow or the OOM killer would end its process, and restarts it after `downtime`. It returns
+    /// only once the faults are over, and then crashes nothing.
+    pub async fn crash(&self, downtime: Duration) {
+        self.0.run.connection.triggers().crash(&self.0.name, downtime).await;
+    }
+
     /// Returns a number above all that it has returned in this run, on any machine.
     #[must_use]
     pub fn unique_id(&self) -> u64 {

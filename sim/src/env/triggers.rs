@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     model::{Clock, Name},
-    script::{Trigger, TriggerPoint},
+    script::{Trigger, TriggerKind, TriggerPoint},
 };
 
 /// A target that has had no event for this long is not picked.
@@ -67,6 +67,8 @@ struct State {
     picked: BTreeMap<usize, Duration>,
     last_used: BTreeMap<(TriggerPoint, String), Duration>,
     strikes: Vec<Strike>,
+    /// The crashes that the application has asked for. Their numbers follow those of the triggers.
+    crashes: usize,
     is_over: bool,
 }
 
@@ -79,20 +81,27 @@ impl Triggers {
     /// Reports an event. If that fires a trigger, waits until the run has injected its fault, and returns it.
     pub(super) async fn pass(&self, point: TriggerPoint, subject: &Subject, machine: &Name) -> Option<Trigger> {
         let (number, trigger) = self.state().fire(point, subject, self.clock.now())?;
-        let (held, released) = oneshot::channel();
-        let event = subject.name.clone();
-        self.state().strikes.push(Strike {
-            number,
-            trigger: trigger.clone(),
-            machine: machine.clone(),
-            event,
-            _held: held,
-        });
+        let released = self.state().strike(number, trigger.clone(), machine, subject.name.clone());
         // The fault comes at the end of this step, by which time the reply has left.
         if point != TriggerPoint::AfterReply {
             let _ = released.await;
         }
         Some(trigger)
+    }
+
+    /// Crashes `machine` for the time `lasts`, unless the faults are over.
+    pub(super) async fn crash(&self, machine: &Name, lasts: Duration) {
+        let released = {
+            let mut state = self.state();
+            if state.is_over {
+                return;
+            }
+            let number = state.triggers.len() + state.crashes;
+            state.crashes += 1;
+            let trigger = Trigger::new(self.clock.now(), TriggerPoint::BeforeReply, TriggerKind::Crash, lasts);
+            state.strike(number, trigger, machine, "a handler that calls Env::crash".to_owned())
+        };
+        let _ = released.await;
     }
 
     pub(crate) fn has_strikes(&self) -> bool {
@@ -118,6 +127,13 @@ impl Triggers {
 }
 
 impl State {
+    /// Hands a fault to the run. The result completes once that has injected it.
+    fn strike(&mut self, number: usize, trigger: Trigger, machine: &Name, event: String) -> oneshot::Receiver<()> {
+        let (held, released) = oneshot::channel();
+        self.strikes.push(Strike { number, trigger, machine: machine.clone(), event, _held: held });
+        released
+    }
+
     fn fire(&mut self, point: TriggerPoint, subject: &Subject, now: Duration) -> Option<(usize, Trigger)> {
         if self.is_over || self.triggers.is_empty() {
             return None;

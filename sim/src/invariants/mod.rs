@@ -134,4 +134,6 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (56, "timers: one fires once, unless it was cancelled or replaced"),
     (57, "outside effects: only a saved message is handled, each time with the same id"),
     (58, "idempotency keys: each has one outcome, and one effect"),
+    (59, "backlogs: receivers that hang make no other message or timer late"),
+    (60, "crashing handlers: their retries back off, so that the machines stay up"),
 ];

@@ -138,6 +138,8 @@ pub enum BuiltinApp {
     Pods,
     /// Durable actors with messages, timers and idempotency keys.
     Messages,
+    /// Healthy durable actors beside receivers that hang, and a handler that crashes its machine.
+    Backlog,
 }
 
 impl BuiltinApp {

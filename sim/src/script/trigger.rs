@@ -78,7 +78,7 @@ pub enum TriggerKind {
 
 impl Trigger {
     /// Returns a trigger for the next such event.
-    pub(super) fn new(at: Duration, on: TriggerPoint, kind: TriggerKind, lasts: Duration) -> Self {
+    pub(crate) fn new(at: Duration, on: TriggerPoint, kind: TriggerKind, lasts: Duration) -> Self {
         Self { at, on, kind, lasts, target: None, pick: None, rare: false, skip: 0, last: false }
     }
 }

@@ -36,6 +36,7 @@ pub(super) struct Settings {
     pub(super) idle: Duration,
     pub(super) idle_bytes_max: u64,
     pub(super) handler_timeout: Option<Duration>,
+    pub(super) concurrent_handlers_max: Option<usize>,
     pub(super) key_retention: Duration,
 }
 
@@ -74,6 +75,7 @@ pub(super) struct Typed<D>(pub(super) PhantomData<fn() -> D>);
 
 impl Settings {
     pub(super) fn of<D: Durable>() -> Self {
+        const { assert!(!matches!(D::CONCURRENT_HANDLERS_MAX, Some(0)), "CONCURRENT_HANDLERS_MAX must be at least 1") };
         Self {
             protocol: protocol::<D>(),
             version: D::VERSION,
@@ -81,6 +83,7 @@ impl Settings {
             idle: D::IDLE,
             idle_bytes_max: D::IDLE_BYTES_MAX,
             handler_timeout: D::HANDLER_TIMEOUT,
+            concurrent_handlers_max: D::CONCURRENT_HANDLERS_MAX,
             key_retention: D::KEY_RETENTION.min(DELAY_MAX),
         }
     }

@@ -7,12 +7,13 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
+    message_run::MessageRun,
     outbox::{Outbox, SendError},
     record::{OldState, encode_message},
 };
@@ -42,6 +43,10 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// How long a handler may run while another call waits, before it is cancelled and undone. `None` stands for the request timeout.
     /// The handler of a message or a timer is cancelled even if nothing waits, so that it is retried.
     const HANDLER_TIMEOUT: Option<Duration> = None;
+    /// How many handlers of messages and timers run at once on each node, such as for a pool of connections. Calls are exempt.
+    /// The wait for a permit does not count towards [`HANDLER_TIMEOUT`](Durable::HANDLER_TIMEOUT). Actors whose last attempt has failed
+    /// get at most half of the permits, or one.
+    const CONCURRENT_HANDLERS_MAX: Option<usize> = None;
     /// How long the outcome of [`ask_once`](super::DurableHandle::ask_once) is kept, by the store's clock. Choose more than your clients
     /// keep retrying, and more than the request timeout.
     const KEY_RETENTION: Duration = Duration::from_secs(24 * 3_600);
@@ -79,7 +84,7 @@ pub struct Context {
     client: Client,
     key: Key,
     resources: Arc<http::Extensions>,
-    message_id: Option<MessageId>,
+    message: Option<Arc<MessageRun>>,
     outbox: Mutex<Outbox>,
     pub(super) has_other_effects: AtomicBool,
     pub(super) is_deleted: AtomicBool,
@@ -91,13 +96,13 @@ impl Context {
         key: Key,
         resources: Arc<http::Extensions>,
         outbox: Outbox,
-        message_id: Option<MessageId>,
+        message: Option<Arc<MessageRun>>,
     ) -> Self {
         Self {
             client,
             key,
             resources,
-            message_id,
+            message,
             outbox: Mutex::new(outbox),
             has_other_effects: AtomicBool::new(false),
             is_deleted: AtomicBool::new(false),
@@ -146,7 +151,8 @@ impl Context {
     pub fn send<D: Durable>(&self, to: &D::Id, request: D::Request) -> Result<(), SendError> {
         let to = key_of(to).map_err(SendError::Invalid)?;
         let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
-        self.outbox().send(protocol::<D>(), &to, body)
+        let sent = self.outbox().send(protocol::<D>(), &to, body);
+        sent.inspect_err(|error| self.outbox().remember(error))
     }
 
     /// Makes this actor handle `request` once, `delay` after this call is saved. It replaces a timer of the same name. `D` is `Self`.
@@ -155,7 +161,8 @@ impl Context {
     /// See [`SendError`]. A name has 1 to 512 bytes, and a delay at most 100 years.
     pub fn set_timer<D: Durable>(&self, name: &str, delay: Duration, request: D::Request) -> Result<(), SendError> {
         let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
-        self.outbox().set_timer(D::NAME, name, delay, body)
+        let set = self.outbox().set_timer(D::NAME, name, delay, body);
+        set.inspect_err(|error| self.outbox().remember(error))
     }
 
     /// Cancels the timer of this name, if there is one and this call is saved. The call fails if the store has no timers.
@@ -167,7 +174,27 @@ impl Context {
     /// to an outside service as the idempotency key.
     #[must_use]
     pub fn message_id(&self) -> Option<MessageId> {
-        self.message_id
+        self.message.as_ref().map(|message| message.id)
+    }
+
+    /// Returns how often the message or the timer that is being handled has failed before. It is 0 in a call.
+    #[must_use]
+    pub fn message_failures(&self) -> u32 {
+        self.message.as_ref().map_or(0, |message| message.failures)
+    }
+
+    /// Returns when the message was saved or the timer was set, by the store's clock. It is `None` in a call.
+    #[must_use]
+    pub fn message_created(&self) -> Option<SystemTime> {
+        self.message.as_ref().map(|message| message.created)
+    }
+
+    /// Sets when the message or the timer is retried if this attempt fails, as for a `Retry-After` header. The delay is raised to 250 ms,
+    /// or cut to a day. It has no effect in a call.
+    pub fn retry_after(&self, delay: Duration) {
+        if let Some(message) = &self.message {
+            *message.retry_delay() = Some(delay);
+        }
     }
 
     /// Deletes the state if this call succeeds, and cancels all timers that were set so far. The next call gets the default. Messages
@@ -184,7 +211,10 @@ impl Context {
 
 impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Context").field("key", &self.key).field("message_id", &self.message_id).finish_non_exhaustive()
+        f.debug_struct("Context")
+            .field("key", &self.key)
+            .field("message_id", &self.message_id())
+            .finish_non_exhaustive()
     }
 }
 

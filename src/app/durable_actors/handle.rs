@@ -40,7 +40,8 @@ impl<D: Durable> DurableHandle<D> {
     }
 
     /// Like [`ask`](Self::ask), but all calls to this actor with the same `key` have one effect and one outcome, for
-    /// [`Durable::KEY_RETENTION`]. An error of the handler is an outcome too. Unknown outcomes are retried until the request timeout.
+    /// [`Durable::KEY_RETENTION`]. An error of the handler is an outcome too, unless it stems from a
+    /// [`SendError`](super::SendError) that can pass. Unknown outcomes are retried until the request timeout.
     ///
     /// # Errors
     /// See [`DurableError`]. After `NotApplied` or `Unknown`, repeat the call with the same key, which has 1 to 512 bytes.
@@ -68,6 +69,16 @@ impl<D: Durable> DurableHandle<D> {
         let actors = self.client.durable_actors::<D>();
         let key = self.key.clone().map_err(|reason| actors.invalid(reason))?;
         actors.discard_at(key, message).await
+    }
+
+    /// Deletes all messages and timers that wait for this actor, and returns their number. Those that arrive meanwhile may stay.
+    ///
+    /// # Errors
+    /// See [`InspectError`]. Some may have been deleted; repeat the call for the others.
+    pub async fn discard_all(&self) -> Result<u64, InspectError> {
+        let actors = self.client.durable_actors::<D>();
+        let key = self.key.as_ref().map_err(|reason| actors.invalid(reason))?;
+        actors.discard_all_at(key).await
     }
 
     async fn call(&self, idempotency_key: Option<&str>, request: D::Request) -> Result<D::Reply, DurableError> {

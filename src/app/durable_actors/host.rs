@@ -17,6 +17,7 @@ use super::{
     instance::{Idle, Instance},
     monitor::Monitor,
     outbox::Sender,
+    quota::Quotas,
     store::{StateId, Store},
 };
 use crate::{
@@ -27,11 +28,17 @@ use crate::{
     client::Client,
     core::{
         membership::MemberState,
-        services::{Group, IdleTable, Rivalry, backlog::Backlog, deliveries::Deliveries, neighbours::Neighbours},
+        services::{
+            Group, IdleTable, Rivalry,
+            attempts::{StoreTime, Tenures},
+            backlog::Backlog,
+            deliveries::Deliveries,
+            neighbours::Neighbours,
+        },
     },
     key::Key,
     runtime::Shared,
-    util::log_throttle::LogThrottle,
+    util::{log_throttle::LogThrottle, single_flight::SingleFlight},
 };
 
 pub(super) struct Host {
@@ -41,6 +48,9 @@ pub(super) struct Host {
     pub(super) monitor: Arc<Monitor>,
     pub(super) sender: Arc<Sender>,
     pub(super) meter: Arc<Meter>,
+    pub(super) quotas: Quotas,
+    /// By the number of the placement.
+    pub(super) clock_reads: SingleFlight<u64, Result<Option<StoreTime>, String>>,
     deliveries: Mutex<Deliveries>,
     backlog: Mutex<Backlog>,
     neighbours: Mutex<Neighbours>,
@@ -70,6 +80,9 @@ pub(super) struct Table {
     pub(super) placement: Placement,
     /// Increases whenever another node may have run actors of this one. An entry of an earlier generation is compared with the store.
     pub(super) generation: u64,
+    pub(super) tenures: Tenures,
+    /// The number of a placement, and the store's clock as read during that, unless the store does not tell.
+    pub(super) store_time: Option<(u64, Option<StoreTime>)>,
     rivalry: Rivalry,
 }
 
@@ -106,6 +119,8 @@ impl Host {
             idle: IdleTable::new(settings.idle_bytes_max, home.shared.context.rng().random()),
             placement: Placement { digest: 0, number: 0, stage: Stage::Changed },
             generation: 0,
+            tenures: Tenures::default(),
+            store_time: None,
             rivalry: Rivalry::default(),
         };
         let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store));
@@ -113,6 +128,8 @@ impl Host {
             sender: Arc::new(Sender::new(Client::new(home.shared.clone()), settings.protocol, monitor.clone())),
             monitor,
             meter: Meter::new(home.shared.clone()),
+            quotas: Quotas::new(settings.concurrent_handlers_max),
+            clock_reads: SingleFlight::default(),
             deliveries: Mutex::default(),
             backlog: Mutex::default(),
             neighbours: Mutex::default(),
@@ -173,6 +190,7 @@ impl Host {
             let number = table.placement.number + 1;
             table.placement = Placement { digest: group.placement, number, stage: Stage::Changed };
             table.generation += 1;
+            table.tenures.changed(self.shared().context.uptime(), group.clone());
             let alive = group.participants.iter().map(|participant| participant.node.clone()).collect();
             table.rivalry.observe(alive, |node| group.is(node, MemberState::Dead), self.shared().context.uptime());
         }

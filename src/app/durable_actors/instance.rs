@@ -32,12 +32,12 @@ pub(super) struct Instance {
     generation: Option<u64>,
 }
 
-/// Each lets one delivery at a time wait for its turn. So a backlog of one kind holds up neither calls nor the other kinds.
+/// One delivery at a time waits for the actor's turn, and the lanes alternate. So a backlog in one holds up neither calls nor the others.
 #[derive(Default)]
 pub(super) struct DeliveryGates {
-    pub(super) messages: tokio::sync::Mutex<()>,
-    pub(super) timers: tokio::sync::Mutex<()>,
-    pub(super) retries: tokio::sync::Mutex<()>,
+    /// Each lets one delivery of its lane wait for `next`.
+    pub(super) lanes: [tokio::sync::Mutex<()>; 3],
+    pub(super) next: tokio::sync::Mutex<()>,
 }
 
 pub(super) type Turn = OwnedMutexGuard<Slot>;

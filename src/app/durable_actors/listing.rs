@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     definition::Durable,
-    queries::{Cursor, Discard, ListIds, ListPending, Page, ReadState, StateRow},
+    queries::{Cursor, DISCARD_ROWS_MAX, Discard, DiscardMany, ListIds, ListPending, Page, ReadState, StateRow},
     record::{OldState, decode_message},
 };
 use crate::{
@@ -144,6 +144,17 @@ impl DurableActors {
         self.call(key, Discard(message)).await
     }
 
+    pub(crate) async fn discard_all_at(&self, key: &Key) -> Result<u64, InspectError> {
+        let mut total = 0;
+        loop {
+            let count = self.call(key.clone(), DiscardMany).await?;
+            total += count as u64;
+            if count < DISCARD_ROWS_MAX {
+                return Ok(total);
+            }
+        }
+    }
+
     pub(crate) async fn pending_at(
         &self,
         key: &Key,
@@ -190,8 +201,8 @@ impl DurableActors {
                         let to = Address { node, service: &service.name, version: service.version };
                         match calls::send(shared, to, &key, &call, limit, WhenFull::Wait).await {
                             Ok(reply) => return reply.map_err(|reason| self.error(reason)),
-                            // A repetition could not tell whether this attempt has deleted the message.
-                            Err(error) if C::METHOD == Discard::METHOD => {
+                            // A repetition could not tell whether this attempt has deleted anything.
+                            Err(error) if [Discard::METHOD, DiscardMany::METHOD].contains(&C::METHOD) => {
                                 return Err(self.error(format!("{node}: {error}")));
                             }
                             Err(error) => format!("{node}: {error}"),

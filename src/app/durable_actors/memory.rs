@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
     core::services::{
+        attempts::Attempt,
         change::{Change, MessageId, QueueId, StateChange},
         message_tables::{DueQueue, MessageTables, QueueHead, StoredMessage},
     },
@@ -54,7 +55,7 @@ impl MemoryStore {
         self.tables.lock().expect("no panic under this lock")
     }
 
-    fn now_ms(&self) -> u64 {
+    fn clock_ms(&self) -> u64 {
         self.created_ms + self.created.elapsed().as_millis() as u64
     }
 }
@@ -97,7 +98,7 @@ impl MessageStore for MemoryStore {
         if tables.states.get(id).map_or(0, |stored| stored.version) != expected {
             return Err(SaveError::Conflict);
         }
-        let lengths = tables.messages.commit(id.actor, &id.id, change, self.now_ms()).ok_or(SaveError::Conflict)?;
+        let lengths = tables.messages.commit(id.actor, &id.id, change, self.clock_ms()).ok_or(SaveError::Conflict)?;
         let stored = tables.states.entry(id.clone()).or_default();
         stored.version += 1;
         match change.state() {
@@ -109,7 +110,7 @@ impl MessageStore for MemoryStore {
     }
 
     async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError> {
-        Ok(self.tables().messages.head(queue, limit, self.now_ms()))
+        Ok(self.tables().messages.head(queue, limit, self.clock_ms()))
     }
 
     async fn due(
@@ -118,11 +119,11 @@ impl MessageStore for MemoryStore {
         after: Option<&DueQueue>,
         limit: usize,
     ) -> Result<Vec<DueQueue>, BoxError> {
-        Ok(self.tables().messages.due(actor, after, limit, self.now_ms()))
+        Ok(self.tables().messages.due(actor, after, limit, self.clock_ms()))
     }
 
     async fn postpone(&self, message: MessageId, delay_ms: u64, error: &str) -> Result<(), BoxError> {
-        self.tables().messages.postpone(message, self.now_ms() + delay_ms, error);
+        self.tables().messages.postpone(message, self.clock_ms() + delay_ms, error);
         Ok(())
     }
 
@@ -140,16 +141,43 @@ impl MessageStore for MemoryStore {
     }
 
     async fn outcome(&self, id: &StateId, key: &str) -> Result<Option<Bytes>, BoxError> {
-        Ok(self.tables().messages.outcome(id.actor, &id.id, key, self.now_ms()))
+        Ok(self.tables().messages.outcome(id.actor, &id.id, key, self.clock_ms()))
     }
 
     async fn expire_outcomes(&self, actor: &'static str, limit: usize) -> Result<usize, BoxError> {
-        Ok(self.tables().messages.expire_outcomes(actor, limit, self.now_ms()))
+        Ok(self.tables().messages.expire_outcomes(actor, limit, self.clock_ms()))
     }
 
     async fn ids(&self, after: &StateId, limit: usize) -> Result<Vec<String>, BoxError> {
         let tables = self.tables();
         let rows = tables.states.range((Excluded(after), Unbounded)).take_while(|(id, _)| id.actor == after.actor);
         Ok(rows.filter(|(_, stored)| stored.state.is_some()).take(limit).map(|(id, _)| id.id.clone()).collect())
+    }
+
+    async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
+        Ok(Some(self.clock_ms()))
+    }
+
+    async fn record_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        self.tables().messages.record_attempt(attempt, self.clock_ms());
+        Ok(())
+    }
+
+    async fn take_back_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        self.tables().messages.take_back_attempt(attempt);
+        Ok(())
+    }
+
+    async fn unended_attempts(
+        &self,
+        actor: &'static str,
+        within_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        Ok(self.tables().messages.unended_attempts(actor, within_ms, limit, self.clock_ms()))
+    }
+
+    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError> {
+        Ok(self.tables().messages.overdue_types(self.clock_ms()))
     }
 }

@@ -5,12 +5,13 @@
 
 // | file | concern |
 // | --- | --- |
-// | `definition`, `handle`, `store`, `record` | the public API, and the stored form of a state |
+// | `definition`, `message_run`, `handle`, `store`, `record` | the public API, and the stored form of a state |
 // | `behavior` | hides the actor's types from the host |
 // | `service`, `host` | registers a type, and keeps the table of its actors |
 // | `instance`, `state` | one actor in memory |
 // | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
-// | `outbox`, `wake`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
+// | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
+// | `quota`, `attempts` | the limits that deliveries share, and the records that count their crashes |
 // | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
 // | `report` | what operators see |
 // | `moves` | who runs an actor while the hosts change |
@@ -19,6 +20,7 @@
 // | `memory`, `sqlite`, `postgres` | our stores |
 
 mod admit;
+mod attempts;
 mod behavior;
 mod definition;
 mod deliver;
@@ -27,13 +29,16 @@ mod host;
 mod instance;
 mod listing;
 mod memory;
+mod message_run;
 mod monitor;
 mod moves;
 mod neighbours;
 mod outbox;
+mod poll;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod queries;
+mod quota;
 mod record;
 mod reply;
 mod report;
@@ -64,6 +69,7 @@ pub use self::{
     store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
 };
 pub use crate::core::services::{
+    attempts::Attempt,
     change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},
     message_tables::{DueQueue, MessageTables, QueueHead, StoredMessage},
 };

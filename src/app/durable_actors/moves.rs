@@ -116,10 +116,14 @@ impl Host {
             };
             let mut changed =
                 pin!(self.shared().lookup.view.wait_for(|_| self.table().1.placement.number != placement.number));
+            let follow = async {
+                self.settle(&group, placement).await;
+                self.find_suspects().await;
+            };
             tokio::select! {
                 biased;
                 _ = &mut changed => continue,
-                () = self.settle(&group, placement) => {}
+                () = follow => {}
             }
             changed.await;
         }

@@ -16,7 +16,7 @@ use crate::{
 
 /// No type can have this name.
 const HEARTBEATS: &str = "datad-gossip/hosts";
-/// The snapshots are read with every third heartbeat.
+/// The snapshots and the overdue types are read with every third heartbeat.
 const HEARTBEATS_PER_SNAPSHOT: u64 = 3;
 /// A database may reject the row for good, and log each attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -37,6 +37,7 @@ impl Host {
                 };
                 if number % HEARTBEATS_PER_SNAPSHOT == 0 {
                     self.read_oldest_snapshot().await;
+                    self.read_overdue_types().await;
                 }
             }
             was_shared = self.log_second_cluster(was_shared);
@@ -64,6 +65,15 @@ impl Host {
         match read.await {
             Ok(Ok(snapshot)) => self.neighbours().observe_snapshot(self.shared().context.uptime(), snapshot),
             Ok(Err(error)) => debug!(actor = self.name(), error, "cannot look for an old snapshot of the store"),
+            Err(_) => {}
+        }
+    }
+
+    async fn read_overdue_types(&self) {
+        let Ok(store) = self.monitor.messages() else { return };
+        match timeout(self.monitor.request_limit(), isolated(store.overdue_types())).await {
+            Ok(Ok(types)) => self.neighbours().observe_overdue_types(self.shared().context.uptime(), types),
+            Ok(Err(error)) => debug!(actor = self.name(), error, "cannot look for the overdue work of other types"),
             Err(_) => {}
         }
     }

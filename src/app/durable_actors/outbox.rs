@@ -1,7 +1,7 @@
 //! Collects the messages and timers of one call, and refuses those that could not be saved or delivered.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -18,7 +18,7 @@ use crate::{
     client::Client,
     core::services::{
         change::{Change, MessageId, NewMessage, QueueId, whole_ms},
-        reach::{self, Unreachable},
+        reach::{self, Sightings, Unreachable},
     },
     key::Key,
 };
@@ -57,13 +57,8 @@ pub(super) struct Sender {
     /// The lengths of the queues that one call could fill. Each entry stands for many rows in the store, which bounds their number.
     long_queues: Mutex<BTreeMap<QueueId, u64>>,
     /// The types that have been sent to.
-    receivers: Mutex<BTreeMap<&'static str, Receiver>>,
-}
-
-struct Receiver {
-    protocol: &'static Protocol,
-    /// Such a type still takes messages after all its hosts have left and been forgotten.
-    was_reachable: bool,
+    receivers: Mutex<BTreeMap<&'static str, &'static Protocol>>,
+    sightings: Mutex<Sightings>,
 }
 
 pub(super) struct Outbox {
@@ -75,11 +70,20 @@ pub(super) struct Outbox {
     added: BTreeMap<QueueId, u64>,
     /// The receivers whose hosts are still starting.
     undecided: BTreeMap<&'static str, &'static Protocol>,
+    /// The texts of this call's errors that a retry can cure.
+    passing_errors: BTreeSet<String>,
 }
 
 impl Sender {
     pub(super) fn new(client: Client, protocol: &'static Protocol, monitor: Arc<Monitor>) -> Self {
-        Self { client, protocol, monitor, long_queues: Mutex::default(), receivers: Mutex::default() }
+        Self {
+            client,
+            protocol,
+            monitor,
+            long_queues: Mutex::default(),
+            receivers: Mutex::default(),
+            sightings: Mutex::default(),
+        }
     }
 
     /// Fails unless this type may use messages, timers and idempotency keys.
@@ -108,19 +112,25 @@ impl Sender {
     }
 
     pub(super) fn protocol_of(&self, receiver: &str) -> Option<&'static Protocol> {
-        self.receivers().get(receiver).map(|receiver| receiver.protocol)
+        self.receivers().get(receiver).copied()
+    }
+
+    pub(super) fn sightings(&self) -> MutexGuard<'_, Sightings> {
+        self.sightings.lock().expect("no panic under this lock")
     }
 
     fn reach(&self, protocol: &'static Protocol) -> Result<(), Unreachable> {
         let local = self.client.shared().context.services.stores().get(protocol.name()).copied();
-        let verdict = reach::check(&group(protocol, &self.client), protocol.name(), self.monitor.identity(), local);
-        let mut receivers = self.receivers();
-        let receiver = receivers.entry(protocol.name()).or_insert(Receiver { protocol, was_reachable: false });
-        if receiver.was_reachable && matches!(verdict, Err(Unreachable::NoHost | Unreachable::Undecided)) {
-            return Ok(());
+        let identity = self.monitor.identity();
+        self.receivers().insert(protocol.name(), protocol);
+        match reach::check(&group(protocol, &self.client), protocol.name(), identity, local) {
+            Err(Unreachable::NoHost | Unreachable::Undecided)
+                if self.sightings().was_reachable(protocol.name(), identity) =>
+            {
+                Ok(())
+            }
+            verdict => verdict,
         }
-        receiver.was_reachable = verdict.is_ok();
-        verdict
     }
 
     /// Waits until a starting host of the receiver has announced its store.
@@ -140,7 +150,7 @@ impl Sender {
         SendError::Unsupported(format!("{} cannot use messages, timers or ask_once: {reason}", self.protocol.name()))
     }
 
-    fn receivers(&self) -> MutexGuard<'_, BTreeMap<&'static str, Receiver>> {
+    fn receivers(&self) -> MutexGuard<'_, BTreeMap<&'static str, &'static Protocol>> {
         self.receivers.lock().expect("no panic under this lock")
     }
 }
@@ -154,7 +164,25 @@ impl Outbox {
             size_bytes: 0,
             added: BTreeMap::new(),
             undecided: BTreeMap::new(),
+            passing_errors: BTreeSet::new(),
         }
+    }
+
+    pub(super) fn remember(&mut self, error: &SendError) {
+        if matches!(error, SendError::Unsupported(_) | SendError::Full(_)) {
+            self.passing_errors.insert(error.to_string());
+        }
+    }
+
+    pub(super) fn remember_causes(&mut self, error: &anyhow::Error) {
+        for cause in error.chain().filter_map(|cause| cause.downcast_ref()) {
+            self.remember(cause);
+        }
+    }
+
+    /// Returns whether the call has failed by a [`SendError`] that can pass. The text also shows one that a wrapper does not name as its source.
+    pub(super) fn may_pass(&self, failure: &str) -> bool {
+        self.passing_errors.iter().any(|error| failure.contains(error))
     }
 
     pub(super) fn send(&mut self, receiver: &'static Protocol, to: &Key, body: Bytes) -> Result<(), SendError> {

@@ -24,6 +24,8 @@ const PAGE_IDS_MAX: usize = 1_000;
 const PAGE_MESSAGES_MAX: usize = 100;
 /// Keeps a page of large messages within the size of a reply.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// One request to the store deletes no more, so that it ends in time.
+pub(super) const DISCARD_ROWS_MAX: usize = 1_000;
 
 /// The place after which a listing continues. The default is its start. It can be serialized, and stays valid.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +59,10 @@ pub(super) struct ListPending {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Discard(pub(super) MessageId);
 
+/// Deletes up to [`DISCARD_ROWS_MAX`] messages and timers of one receiver.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DiscardMany;
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadState;
 
@@ -88,6 +94,11 @@ impl Call for ListPending {
 impl Call for Discard {
     type Reply = Result<bool, String>;
     const METHOD: &'static str = "discard";
+}
+
+impl Call for DiscardMany {
+    type Reply = Result<usize, String>;
+    const METHOD: &'static str = "discard-many";
 }
 
 impl<T> Page<T> {
@@ -149,14 +160,29 @@ impl Host {
     pub(super) async fn on_discard(self: Arc<Self>, key: Key, Discard(message): Discard) -> Result<bool, String> {
         let store = self.message_store().await?;
         let result = self.monitor.request(store.discard(&StateId::of(self.name(), &key), message)).await;
-        if let Some((instance, _)) = self.table().1.running.get(&key) {
-            instance.commits().void_reads();
-        }
+        self.void_reads(&key);
         if result == Ok(true) {
             self.backlog().discarded(&key, message);
             tracing::info!(actor = self.name(), id = &*key.unescape(), message_id = %message, "a message was discarded");
         }
         result
+    }
+
+    pub(super) async fn on_discard_many(self: Arc<Self>, key: Key, _: DiscardMany) -> Result<usize, String> {
+        let store = self.message_store().await?;
+        let result = self.monitor.request(store.discard_many(&StateId::of(self.name(), &key), DISCARD_ROWS_MAX)).await;
+        self.void_reads(&key);
+        if let Ok(count @ 1..) = result {
+            self.backlog().discarded_all(&key);
+            tracing::info!(actor = self.name(), id = &*key.unescape(), count, "messages were discarded");
+        }
+        result
+    }
+
+    fn void_reads(&self, key: &Key) {
+        if let Some((instance, _)) = self.table().1.running.get(key) {
+            instance.commits().void_reads();
+        }
     }
 
     async fn message_store(&self) -> Result<&dyn MessageStore, String> {

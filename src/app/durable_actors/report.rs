@@ -78,6 +78,7 @@ impl Host {
         let neighbours = self.neighbours();
         report.second_cluster = neighbours.second_cluster(now, self.home.has_shared_stores);
         report.old_snapshot = neighbours.old_snapshot(now);
+        report.unhosted = neighbours.unhosted_types(now, &self.group().view);
         report
     }
 }

@@ -52,9 +52,9 @@ impl InUse {
         let (state, epoch) = slot.state.as_mut().expect("a call is admitted only with a state");
         let client = Client::new(host.shared().clone()).behind(slot.last_change.clone());
         let Job { request, cause, span } = job;
-        let (message_id, basis) = cause.message().unzip();
+        let (message, basis) = cause.message().unzip();
         let outbox = Outbox::new(host.sender.clone(), self.key.clone());
-        let context = Context::new(client, self.key.clone(), host.home.resources.clone(), outbox, message_id);
+        let context = Context::new(client, self.key.clone(), host.home.resources.clone(), outbox, message.cloned());
         let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
         let is_plain_call = matches!(cause, Cause::Call);
         let busy = self.activity.begin_handler(host.shared().context.uptime());
@@ -83,8 +83,12 @@ impl InUse {
                     error!(actor = host.name(), id = self.id.id, error, "a handler has panicked; its call is undone");
                 }
                 let mut change = Change::default();
-                cause.record(Err(error.clone()), &mut change);
-                (Err(DurableError::Handler(error)), change)
+                if matches!(cause, Cause::Once { .. }) && context.outbox().may_pass(&error) {
+                    (Err(DurableError::NotApplied(error)), change)
+                } else {
+                    cause.record(Err(error.clone()), &mut change);
+                    (Err(DurableError::Handler(error)), change)
+                }
             }
         };
         let change = (!change.is_empty()).then_some(change);

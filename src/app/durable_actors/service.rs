@@ -66,6 +66,7 @@ impl Service for DurableType {
         let handlers = serve(handlers, service, &self.link, Host::on_list_ids);
         let handlers = serve(handlers, service, &self.link, Host::on_list_pending);
         let handlers = serve(handlers, service, &self.link, Host::on_discard);
+        let handlers = serve(handlers, service, &self.link, Host::on_discard_many);
         let handlers = serve(handlers, service, &self.link, Host::on_describe);
         let handlers = serve(handlers, service, &self.link, Host::on_read_state);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
@@ -87,6 +88,7 @@ impl Service for DurableType {
                 host.keep_expiring(),
                 host.keep_announcing(),
                 host.keep_polling(),
+                host.keep_pruning(),
                 host.keep_measuring_queues(),
                 host.keep_expiring_outcomes(),
                 host.keep_watching_neighbours(),
@@ -105,7 +107,9 @@ impl Host {
         let mut views = self.shared().lookup.view.subscribe();
         let interval = self.shared().context.config.profile.settle();
         loop {
-            self.monitor.announce(&self.group());
+            let group = self.group();
+            self.monitor.announce(&group);
+            self.sender.sightings().observe(&group.view);
             tokio::select! {
                 biased;
                 () = self.monitor.checked.notified() => {}

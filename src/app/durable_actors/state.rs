@@ -1,6 +1,6 @@
 //! An actor's state in memory: the value after all calls so far, whether or not they are saved yet.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use tracing::Span;
@@ -8,12 +8,13 @@ use tracing::Span;
 use super::{
     behavior::Behavior,
     definition::Context,
+    message_run::MessageRun,
     record::{RecordedOutcome, Snapshot},
 };
 use crate::{
     app::{key_actors::Payload, services::calls},
     core::services::{
-        change::{Change, MessageId, NewOutcome, RowSet, StateChange},
+        change::{Change, NewOutcome, RowSet, StateChange},
         commits::RowRead,
     },
     provider::BoxError,
@@ -37,7 +38,7 @@ pub(super) enum Cause {
     },
     /// A message or a timer, which `read` has found.
     Message {
-        id: MessageId,
+        run: Arc<MessageRun>,
         read: RowRead,
     },
 }
@@ -50,9 +51,9 @@ impl Cause {
         change.outcomes.insert(key.clone(), NewOutcome { retention_ms: *retention_ms, record });
     }
 
-    pub(super) fn message(&self) -> Option<(MessageId, &RowRead)> {
-        let Self::Message { id, read } = self else { return None };
-        Some((*id, read))
+    pub(super) fn message(&self) -> Option<(&Arc<MessageRun>, &RowRead)> {
+        let Self::Message { run, read } = self else { return None };
+        Some((run, read))
     }
 }
 
@@ -82,11 +83,12 @@ impl State {
             Some(value) => value,
             None => behavior.decode(self.snapshot.state())?,
         };
-        let reply = behavior.handle(&mut value, request, context).await?;
+        let handled = behavior.handle(&mut value, request, context).await;
+        let reply = handled.inspect_err(|error| context.outbox().remember_causes(error))?;
         let rows = context.outbox().finish();
-        let mut change = rows.await?;
-        if let Some((id, RowRead { rows: RowSet::Queue(queue), .. })) = cause.message() {
-            change.consumed.insert(queue.clone(), vec![id]);
+        let mut change = rows.await.inspect_err(|error| context.outbox().remember(error))?;
+        if let Some((run, RowRead { rows: RowSet::Queue(queue), .. })) = cause.message() {
+            change.consumed.insert(queue.clone(), vec![run.id]);
         }
         if matches!(cause, Cause::Once { .. }) {
             let encoded = behavior.encode_reply(&reply).map_err(|error| format!("the reply {error}"))?;

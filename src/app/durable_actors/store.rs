@@ -4,16 +4,21 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::try_join_all;
 
 pub(super) use crate::core::services::neighbours::OldestSnapshot;
 use crate::{
     core::services::{
+        attempts::Attempt,
         change::{Change, MessageId, QueueId},
         message_tables::{DueQueue, QueueHead, StoredMessage},
     },
     key::Key,
     provider::BoxError,
 };
+
+/// The rows that the default of [`MessageStore::discard_many`] lists and deletes at a time.
+const DISCARD_ROWS_MAX: usize = 100;
 
 /// Names the state of one actor. Both parts are compared byte by byte.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -221,4 +226,54 @@ pub trait MessageStore: Send + Sync {
     /// Returns the next `limit` ids with a state that have the type of `after` and follow it, in any fixed order. The empty id is first.
     /// This must work even if the tables for messages are missing.
     async fn ids(&self, after: &StateId, limit: usize) -> Result<Vec<String>, BoxError>;
+
+    /// Deletes `limit` messages and timers to the actor `id`, or all if it has fewer, and returns their number. The default lists them,
+    /// and discards each.
+    async fn discard_many(&self, id: &StateId, limit: usize) -> Result<usize, BoxError> {
+        let mut after = (id.queue(String::new()), 0);
+        let mut count = 0;
+        while count < limit {
+            let mut rows = self.pending(&after.0, after.1, DISCARD_ROWS_MAX.min(limit - count)).await?;
+            rows.retain(|(queue, _)| queue.id == id.id);
+            let found = try_join_all(rows.iter().rev().map(|(_, row)| self.discard(id, row.id))).await?;
+            count += found.into_iter().filter(|was_pending| *was_pending).count();
+            let Some((queue, last)) = rows.pop() else { break };
+            after = (queue, last.position);
+        }
+        Ok(count)
+    }
+
+    /// Returns the time. Implement this together with the three methods for attempts. With the default, a handler that kills its process
+    /// is retried at once, without end.
+    async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
+        Ok(None)
+    }
+
+    /// If the message has the failures and the error of `attempt`: counts a failure, stores the note as its error, and makes it due after
+    /// the delay. That has to outlast this process, but need not be durable. Thousands of these may come at once, so batch them.
+    async fn record_attempt(&self, _attempt: &Attempt) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    /// If the message is still as [`record_attempt`](Self::record_attempt) has left it, restores its failures, error and due time.
+    async fn take_back_attempt(&self, _attempt: &Attempt) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    /// Returns up to `limit` rows of the type `actor` whose errors start with [`Attempt::NOTE_PREFIX`], and that become due within the next
+    /// `within_ms`, the latest first. Their bodies may be empty. A host calls this once after each change of the hosts.
+    async fn unended_attempts(
+        &self,
+        _actor: &'static str,
+        _within_ms: u64,
+        _limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns each type that has a row with a past due time, and for how long one of those has existed and been due. Its cost must
+    /// follow only the number of types. With the default, `doctor` misses the work of a type that no node hosts.
+    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError> {
+        Ok(Vec::new())
+    }
 }

@@ -138,6 +138,17 @@ impl Actors {
         Ok(false)
     }
 
+    /// Deletes all messages and timers that wait for the actor `id`, and returns their number. Those that arrive meanwhile may stay.
+    ///
+    /// # Errors
+    /// See [`InspectError`]. Some may have been deleted; repeat the call for the others.
+    pub async fn discard_all(&self, id: &str) -> Result<u64, InspectError> {
+        // The text may stand for several ids. This takes the one that a listing shows.
+        let Some(first) = self.pending(Some(id), None).await?.items.pop() else { return Ok(0) };
+        let key = Key::escape(first.to.to_string()).map_err(|error| self.durable().invalid(error))?;
+        self.durable().discard_all_at(&key).await
+    }
+
     /// Lists the types that the live members have.
     pub(crate) fn known_types(&self) -> BTreeSet<String> {
         let view = self.client.view();

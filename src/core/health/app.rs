@@ -10,7 +10,7 @@ use crate::{
     core::{
         membership::View,
         services::{
-            report::{ActorReport, AppReport, CacheReport, DurableReport, Incident, Queue},
+            report::{ActorReport, AppReport, CacheReport, DurableReport, Incident, Queue, StuckMessage},
             statistics::BLOCKED_AFTER,
         },
     },
@@ -51,6 +51,7 @@ pub(crate) fn diagnose_app(view: &View, reports: &BTreeMap<NodeName, AppReport>)
     }
     let mut findings = stores::diagnose(view, |node, name| outage_text(reports.get(node)?, name));
     findings.extend(old_snapshot(reports));
+    findings.extend(unhosted_types(reports));
     for (name, reports) in caches {
         findings.extend([failing_loader(name, &reports), blocked_loader(name, &reports)].into_iter().flatten());
     }
@@ -65,6 +66,7 @@ fn diagnose_type(name: &str, reports: &Reports<'_, ActorReport>) -> Vec<Finding>
     let mut findings = Vec::from_iter(failing_rows(name, &durable));
     findings.extend(failing_poll(name, &durable));
     findings.extend(failing_start(name, reports));
+    findings.extend(crashing_message(name, &durable));
     findings.extend(blocked_handler(name, reports));
     findings.extend(stuck_message(name, &durable));
     findings.extend(overloaded_actor(name, reports));
@@ -160,6 +162,37 @@ fn old_snapshot(reports: &BTreeMap<NodeName, AppReport>) -> Option<Finding> {
     Some(Finding { severity, kind: "old_snapshot", node: Some(node.clone()), message, advice })
 }
 
+fn unhosted_types(reports: &BTreeMap<NodeName, AppReport>) -> Vec<Finding> {
+    let durable = reports.values().flat_map(|report| &report.actors).filter_map(|actor| actor.durable.as_ref());
+    let late = durable.flat_map(|durable| &durable.unhosted).filter(|(_, age)| *age >= LATE_AFTER);
+    let mut findings = Vec::new();
+    for (name, age) in BTreeMap::from_iter(late.cloned()) {
+        let message =
+            format!("no member hosts {}, whose messages or timers have been due for {}", printable(&name), time(age));
+        let advice = "start a node with that type; to remove or rename a type, see docs/messages.md";
+        findings.push(Finding { severity: Severity::Warning, kind: "type_unhosted", node: None, message, advice });
+    }
+    findings
+}
+
+fn crashing_message(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let suspects = reports.iter().filter_map(|(node, durable)| Some((*node, durable.suspect.as_ref()?)));
+    let (node, suspect) = suspects.max_by_key(|(_, suspect)| (suspect.unended, suspect.age))?;
+    let which = message_name(suspect);
+    let actor = subject(name, suspect.id.as_deref());
+    let times = counted(suspect.unended, "time", "times");
+    let count = more(reports.iter().map(|(_, durable)| durable.suspects).sum(), "suspects");
+    let hidden = hint(suspect.id.as_deref());
+    let message = format!("a process has died {times} while it handled {which} to {actor}{count}{hidden}");
+    let advice =
+        "its handler may overflow the stack or use up the memory; fix that, or run `actors TYPE ID --discard MESSAGE`";
+    Some(warning("message_crashing", node, message, advice))
+}
+
+fn message_name(stuck: &StuckMessage) -> String {
+    stuck.message_id.as_deref().map_or_else(|| "a message".to_owned(), |id| format!("the message {id}"))
+}
+
 fn failing_start(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Finding> {
     let incidents = reports.iter().filter_map(|(node, actor)| Some((*node, actor.start_error.as_ref()?)));
     let (node, incident, others) = worst_incident(incidents)?;
@@ -187,7 +220,7 @@ fn blocked_handler(name: &str, reports: &Reports<'_, ActorReport>) -> Option<Fin
 fn stuck_message(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
     let messages = reports.iter().filter_map(|(node, durable)| Some((*node, durable.stuck.as_ref()?)));
     let (node, stuck) = messages.max_by_key(|(_, stuck)| stuck.age)?;
-    let which = stuck.message_id.as_deref().map_or_else(|| "a message".to_owned(), |id| format!("the message {id}"));
+    let which = message_name(stuck);
     let actor = subject(name, stuck.id.as_deref());
     let times = counted(stuck.failures, "time", "times");
     let count = more(reports.iter().map(|(_, durable)| durable.stuck_messages).sum(), "stuck");
@@ -216,7 +249,7 @@ fn late_message(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Find
     let (node, due) = due.filter(|(_, due)| due.age >= LATE_AFTER).max_by_key(|(_, due)| due.age)?;
     let actor = subject(name, due.id.as_deref());
     let hidden = hint(due.id.as_deref());
-    let message = format!("a message to {actor} has been due for {} on {node}{hidden}", time(due.age));
+    let message = format!("a message or a timer of {actor} has been due for {} on {node}{hidden}", time(due.age));
     let advice = "messages arrive faster than they are handled; `actors TYPE --pending` lists them";
     Some(warning("message_late", node, message, advice))
 }

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
+    attempts::unended,
     change::{Change, MessageId, QueueId},
     message_tables::StoredMessage,
     report::{DurableReport, Incident, StuckMessage, Waiting},
@@ -23,8 +24,8 @@ const RETRY_GRACE: Duration = Duration::from_secs(10);
 /// The late messages of one type on one host.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// The receiver of the oldest due message and its age, according to the latest poll.
-    oldest_due: Option<(Key, Duration)>,
+    /// The age of the oldest due message and its receiver, according to the latest poll.
+    oldest_due: Option<(Duration, Key)>,
     /// Since when the poll has had no answer from the store.
     unanswered_since: Option<Duration>,
     poll_error: Option<String>,
@@ -46,6 +47,8 @@ struct Failing {
     failures: u32,
     error: String,
     retry_at: Duration,
+    /// How many of its latest attempts have ended with their process.
+    unended: u32,
 }
 
 /// A failed delivery.
@@ -64,7 +67,7 @@ impl Age {
 
 impl Backlog {
     /// Records the oldest due message that a poll has found, and its age.
-    pub(crate) fn polled(&mut self, oldest: Option<(Key, Duration)>) {
+    pub(crate) fn polled(&mut self, oldest: Option<(Duration, Key)>) {
         self.oldest_due = oldest;
     }
 
@@ -87,20 +90,50 @@ impl Backlog {
         let row = attempt.row;
         let place = (key.clone(), queue.to_owned());
         let known = self.failing.remove(&place).filter(|known| known.message == row.id);
-        if self.failing.len() == FAILING_MAX {
+        if self.failing.len() >= FAILING_MAX {
             return;
         }
-        // A retry replaces a row's due time, so a timer's delay cannot be told from its lateness.
-        let waited_ms = if is_timer(queue) { 0 } else { row.due_ms.saturating_sub(row.created_ms) };
-        let first_age = Age { then: Duration::from_millis(waited_ms) + attempt.took, measured_at: now };
+        let first_age = Age { then: wait_until_due(queue, row) + attempt.took, measured_at: now };
         let failing = Failing {
             message: row.id,
             age: known.map_or(first_age, |known| known.age),
             failures: row.failures.saturating_add(1),
             error: shortened(attempt.error, ERROR_CHARACTERS_MAX),
             retry_at: now + attempt.retry_in,
+            unended: 0,
         };
         self.failing.insert(place, failing);
+    }
+
+    /// Records a row whose last attempt has not ended. Returns whether that is news. Other failures cannot crowd these out.
+    pub(crate) fn suspected(
+        &mut self,
+        now: Duration,
+        key: &Key,
+        queue: &str,
+        row: &StoredMessage,
+        retry_in: Duration,
+    ) -> bool {
+        let place = (key.clone(), queue.to_owned());
+        if let Some(known) =
+            self.failing.get_mut(&place).filter(|known| known.message == row.id && known.unended == unended(row))
+        {
+            known.retry_at = now + retry_in;
+            return false;
+        }
+        if self.failing.len() >= 2 * FAILING_MAX {
+            return false;
+        }
+        let failing = Failing {
+            message: row.id,
+            age: Age { then: wait_until_due(queue, row).saturating_sub(retry_in), measured_at: now },
+            failures: row.failures,
+            error: shortened(row.error.as_deref().unwrap_or_default(), ERROR_CHARACTERS_MAX),
+            retry_at: now + retry_in,
+            unended: unended(row),
+        };
+        self.failing.insert(place, failing);
+        true
     }
 
     /// Forgets the failures of the messages and timers that the actor of `key` has consumed, replaced or cancelled.
@@ -115,6 +148,10 @@ impl Backlog {
 
     pub(crate) fn discarded(&mut self, key: &Key, message: MessageId) {
         self.forget(key, |_, failing| failing.message == message);
+    }
+
+    pub(crate) fn discarded_all(&mut self, key: &Key) {
+        self.forget(key, |_, _| true);
     }
 
     /// Forgets the failures of actors that have moved, and of messages whose retry has not come.
@@ -133,19 +170,16 @@ impl Backlog {
     pub(crate) fn report(&self, now: Duration) -> DurableReport {
         let failing = self.failing.iter().map(|((key, _), failing)| (failing.age.at(now), key, failing));
         let stuck = failing.clone().filter(|(age, ..)| *age >= STUCK_AFTER);
-        let due = self.oldest_due.iter().map(|(key, age)| (*age, key));
+        let suspects = failing.clone().filter(|(.., failing)| failing.unended > 0);
+        let due = self.oldest_due.iter().map(|(age, key)| (*age, key));
         let oldest = failing.map(|(age, key, _)| (age, key)).chain(due).max();
         DurableReport {
             oldest_due: oldest.map(|(age, key)| Waiting { age, id: Some(key.unescape().into_owned()) }),
             failing_poll: self.failing_poll(now),
             stuck_messages: stuck.clone().count() as u64,
-            stuck: stuck.max_by_key(|(age, ..)| *age).map(|(age, key, failing)| StuckMessage {
-                age,
-                failures: failing.failures,
-                message_id: Some(failing.message.to_string()),
-                id: Some(key.unescape().into_owned()),
-                error: Some(failing.error.clone()),
-            }),
+            stuck: stuck.filter(|(.., failing)| failing.unended == 0).max_by_key(|(age, ..)| *age).map(describe),
+            suspects: suspects.clone().count() as u64,
+            suspect: suspects.max_by_key(|(age, _, failing)| (failing.unended, *age)).map(describe),
             ..DurableReport::default()
         }
     }
@@ -166,6 +200,22 @@ impl Backlog {
             self.failing.remove(&place);
         }
     }
+}
+
+fn describe((age, key, failing): (Duration, &Key, &Failing)) -> StuckMessage {
+    StuckMessage {
+        age,
+        failures: failing.failures,
+        unended: failing.unended,
+        message_id: Some(failing.message.to_string()),
+        id: Some(key.unescape().into_owned()),
+        error: Some(failing.error.clone()),
+    }
+}
+
+/// A retry replaces a row's due time, so a timer's delay cannot be told from its lateness.
+fn wait_until_due(queue: &str, row: &StoredMessage) -> Duration {
+    Duration::from_millis(if is_timer(queue) { 0 } else { row.due_ms.saturating_sub(row.created_ms) })
 }
 
 fn is_timer(queue: &str) -> bool {

@@ -8,7 +8,10 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::change::{Change, MessageId, QueueId};
+use super::{
+    attempts::Attempt,
+    change::{Change, MessageId, QueueId},
+};
 
 /// A message or a timer in a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +66,21 @@ pub struct MessageTables {
 impl QueueHead {
     /// A store may end `messages` once their bodies have this size.
     pub const BYTES: usize = 64 << 10;
+
+    /// Keeps the oldest rows whose bodies fit into `bytes_max`, and returns the size of those.
+    pub(crate) fn truncate(&mut self, bytes_max: usize) -> usize {
+        let mut size_bytes = 0;
+        let mut count = 0;
+        for row in &self.messages {
+            if size_bytes + row.body.len() > bytes_max {
+                break;
+            }
+            size_bytes += row.body.len();
+            count += 1;
+        }
+        self.messages.truncate(count);
+        size_bytes
+    }
 }
 
 impl QueueId {
@@ -144,6 +162,56 @@ impl MessageTables {
     pub fn postpone(&mut self, message: MessageId, due_ms: u64, error: &str) {
         let Some((queue, row)) = self.remove(message) else { return };
         self.insert(queue, StoredMessage { due_ms, failures: row.failures + 1, error: Some(error.to_owned()), ..row });
+    }
+
+    pub fn record_attempt(&mut self, attempt: &Attempt, now_ms: u64) {
+        let Some((queue, mut row)) = self.remove(attempt.message) else { return };
+        if row.failures == attempt.failures && row.error == attempt.error {
+            row.failures += 1;
+            row.error = Some(attempt.note.clone());
+            row.due_ms = now_ms + attempt.delay_ms;
+        }
+        self.insert(queue, row);
+    }
+
+    pub fn take_back_attempt(&mut self, attempt: &Attempt) {
+        let Some((queue, mut row)) = self.remove(attempt.message) else { return };
+        if row.failures == attempt.failures + 1 && row.error.as_ref() == Some(&attempt.note) {
+            row.failures = attempt.failures;
+            row.error.clone_from(&attempt.error);
+            row.due_ms = attempt.due_ms;
+        }
+        self.insert(queue, row);
+    }
+
+    #[must_use]
+    pub fn unended_attempts(
+        &self,
+        actor: &'static str,
+        within_ms: u64,
+        limit: usize,
+        now_ms: u64,
+    ) -> Vec<(QueueId, StoredMessage)> {
+        let bound = |due_ms| (actor, due_ms, QueueId::before(actor, ""), 0);
+        let entries = self.by_due.range(bound(now_ms)..bound(now_ms + within_ms + 1)).rev();
+        let rows = entries.map(|(_, _, queue, position)| (queue, &self.messages[&(queue.clone(), *position)]));
+        let noted =
+            rows.filter(|(_, row)| row.error.as_ref().is_some_and(|error| error.starts_with(Attempt::NOTE_PREFIX)));
+        noted.take(limit).map(|(queue, row)| (queue.clone(), row.clone())).collect()
+    }
+
+    #[must_use]
+    pub fn overdue_types(&self, now_ms: u64) -> Vec<(String, u64)> {
+        let mut types = Vec::new();
+        let mut next = self.by_due.first();
+        while let Some((actor, due_ms, queue, position)) = next {
+            if *due_ms <= now_ms {
+                let created_ms = self.messages[&(queue.clone(), *position)].created_ms;
+                types.push(((*actor).to_owned(), now_ms.saturating_sub(created_ms.max(*due_ms))));
+            }
+            next = self.by_due.range((*actor, u64::MAX, queue.clone(), 0)..).next();
+        }
+        types
     }
 
     pub fn discard(&mut self, actor: &str, id: &str, message: MessageId) -> bool {

@@ -8,7 +8,8 @@
 //! | `retreat` | when a host that has stepped aside leaves its group |
 //! | `commits` | when a durable actor saves and replies |
 //! | `change`, `message_tables` | what a save writes, and what a store makes of it |
-//! | `deliveries` | which of their messages are delivered next |
+//! | `poll`, `deliveries` | which of their messages are looked for, and delivered next |
+//! | `attempts` | which attempts are recorded, so that a crash counts as their failure |
 //! | `reach` | whether a message can be delivered at all |
 //! | `stores` | which nodes have a store that may be used |
 //! | `neighbours` | whether a second cluster or an old snapshot uses that store too |
@@ -19,6 +20,7 @@
 //! | `reload` | when a stale value is served |
 //! | `statistics`, `backlog`, `report` | what a node counts, which messages are late, and what operators are told |
 
+pub(crate) mod attempts;
 pub(crate) mod backlog;
 pub(crate) mod change;
 mod coherence;
@@ -31,6 +33,7 @@ mod key_log;
 mod lease;
 pub(crate) mod message_tables;
 pub(crate) mod neighbours;
+pub(crate) mod poll;
 pub(crate) mod reach;
 mod reload;
 pub(crate) mod report;

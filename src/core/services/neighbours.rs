@@ -1,14 +1,21 @@
-//! Recognizes the other users of a store that concern its hosts (pure): a second cluster, and a snapshot that keeps dead rows.
+//! Recognizes the other users of a store that concern its hosts (pure): a second cluster, a snapshot that keeps dead rows, and
+//! a type that has work but no host.
 //!
 //! One host of each cluster keeps swapping its [`Heartbeat`] into one row. What it gets back is a stranger's only if that has written
 //! since the last swap. A restored copy or a former deployment leaves one such record, while a second cluster keeps leaving new ones.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{OldSnapshot, SecondCluster};
-use crate::{core::membership::View, key::NodeName};
+use super::{
+    group::Group,
+    report::{OldSnapshot, SecondCluster},
+};
+use crate::{
+    core::membership::{ServiceId, View},
+    key::NodeName,
+};
 
 /// A second cluster is reported after two of these.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,6 +58,8 @@ pub(crate) struct Neighbours {
     is_confirmed: bool,
     /// The oldest snapshot as last seen, when that was, and when its horizon was first seen.
     snapshot: Option<(OldestSnapshot, Duration, Duration)>,
+    /// The types with overdue work and its age in milliseconds, and when they were read.
+    overdue_types: Option<(Vec<(String, u64)>, Duration)>,
 }
 
 impl Neighbours {
@@ -74,6 +83,19 @@ impl Neighbours {
         (now < *seen + SIGHTING_TTL).then(|| SecondCluster { name, node: heartbeat.node.to_string(), is_intended })
     }
 
+    pub(crate) fn observe_overdue_types(&mut self, now: Duration, types: Vec<(String, u64)>) {
+        self.overdue_types = Some((types, now));
+    }
+
+    /// Lists the types that have overdue work but no host, each with the age of that.
+    pub(crate) fn unhosted_types(&self, now: Duration, view: &Arc<View>) -> Vec<(String, Duration)> {
+        let Some((types, _)) = self.overdue_types.as_ref().filter(|(_, seen)| now < *seen + SIGHTING_TTL) else {
+            return Vec::new();
+        };
+        let unhosted = types.iter().filter(|(name, _)| !has_host(view, name));
+        unhosted.map(|(name, age_ms)| (name.clone(), Duration::from_millis(*age_ms))).collect()
+    }
+
     pub(crate) fn observe_snapshot(&mut self, now: Duration, found: Option<OldestSnapshot>) {
         let last = self.snapshot.take();
         let Some(found) = found else { return };
@@ -90,6 +112,11 @@ impl Neighbours {
         let is_old = now < *seen + SIGHTING_TTL && age >= SNAPSHOT_AGE_MIN && snapshot.dead_rows >= DEAD_ROWS_MIN;
         is_old.then(|| OldSnapshot { holder: Some(snapshot.holder.clone()), age, dead_rows: snapshot.dead_rows })
     }
+}
+
+fn has_host(view: &Arc<View>, actor: &str) -> bool {
+    let group = Group::new(view.clone(), &ServiceId { name: format!("actor/{actor}"), version: 1 });
+    group.all_hosts().next().is_some()
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Decides whether a message that is saved in one store reaches the hosts of a durable type (pure).
 
+use std::collections::BTreeMap;
+
 use super::group::Group;
 use crate::{
-    core::membership::{StoreRank, StoreReport},
+    core::membership::{StoreRank, StoreReport, View},
     key::NodeName,
 };
 
@@ -20,6 +22,30 @@ pub(crate) enum Unreachable {
     /// This may pass within moments.
     #[error("none of its hosts has reached its store yet")]
     Undecided,
+}
+
+/// The stores with which a node has last seen each type. Its hosts may be away for long, as when they are scaled to zero.
+#[derive(Debug, Default)]
+pub(crate) struct Sightings(BTreeMap<String, Vec<(NodeName, StoreReport)>>);
+
+impl Sightings {
+    pub(crate) fn observe(&mut self, view: &View) {
+        let mut seen = BTreeMap::<&str, Vec<_>>::new();
+        for member in view.alive() {
+            for (actor, report) in member.stores() {
+                if report.has_messages.is_some() && report.rank != StoreRank::Rejected {
+                    seen.entry(actor).or_default().push((member.name.clone(), report));
+                }
+            }
+        }
+        self.0.extend(seen.into_iter().map(|(actor, reports)| (actor.to_owned(), reports)));
+    }
+
+    /// Returns whether the type `actor` was last seen with the tables, and with the store of this `identity`.
+    pub(crate) fn was_reachable(&self, actor: &str, identity: Option<u64>) -> bool {
+        let reports = self.0.get(actor).into_iter().flatten();
+        compare(reports.map(|(node, report)| (node, *report)), identity).is_ok()
+    }
 }
 
 /// Checks the hosts of the type `actor` against the `identity` of the sender's store. `local` is this node's own report for that type,

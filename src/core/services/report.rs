@@ -89,6 +89,12 @@ pub(crate) struct DurableReport {
     pub(crate) stuck_messages: u64,
     /// The oldest of those.
     pub(crate) stuck: Option<StuckMessage>,
+    /// The messages and timers whose last attempt has ended with its process.
+    pub(crate) suspects: u64,
+    /// The one that has had most such attempts.
+    pub(crate) suspect: Option<StuckMessage>,
+    /// The other types that have overdue work in this one's store, but no host. Each has the age of some of that.
+    pub(crate) unhosted: Vec<(String, Duration)>,
     pub(crate) second_cluster: Option<SecondCluster>,
     pub(crate) old_snapshot: Option<OldSnapshot>,
 }
@@ -159,6 +165,8 @@ pub(crate) struct Outage {
 pub(crate) struct StuckMessage {
     pub(crate) age: Duration,
     pub(crate) failures: u32,
+    /// How many of the latest ones have ended with their process.
+    pub(crate) unended: u32,
     pub(crate) message_id: Option<String>,
     /// Its receiver.
     pub(crate) id: Option<String>,
@@ -199,8 +207,8 @@ impl DurableReport {
         if let Some(snapshot) = &mut self.old_snapshot {
             snapshot.holder = None;
         }
-        if let Some(stuck) = &mut self.stuck {
-            *stuck = StuckMessage { age: stuck.age, failures: stuck.failures, ..StuckMessage::default() };
+        for stuck in self.stuck.iter_mut().chain(&mut self.suspect) {
+            *stuck = StuckMessage { message_id: None, id: None, error: None, ..*stuck };
         }
     }
 }

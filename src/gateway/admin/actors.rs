@@ -105,6 +105,15 @@ pub(super) async fn discard(
     Ok(json_response(api::Discarded { message: message.to_string() }))
 }
 
+pub(super) async fn discard_all(
+    _: Operator,
+    OfType(actors): OfType,
+    Parameters(ActorParams { id }): Parameters<ActorParams>,
+) -> Result<Response, Problem> {
+    let count = actors.discard_all(&id).await.map_err(failed)?;
+    Ok(json_response(api::DiscardedAll { count }))
+}
+
 impl FromRequestParts<Arc<State>> for OfType {
     type Rejection = Problem;
 

@@ -231,6 +231,9 @@ fn application(s: &mut Schemas) -> Vec<Operation> {
             .for_operator()
             .query::<MessagesParams>(s)
             .json::<api::ActorMessages>(s, 200),
+        Operation::new("delete", "/-/actors/{type}/messages", "Discard all messages and timers of one actor")
+            .query::<ActorParams>(s)
+            .json::<api::DiscardedAll>(s, 200),
         Operation::new("delete", "/-/actors/{type}/messages/{message}", "Discard a message or a timer")
             .query::<ActorParams>(s)
             .json::<api::Discarded>(s, 200),

@@ -28,7 +28,12 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .route("/-/app", read_only(get(actors::app)))
         .route("/-/actors/{type}", read_only(get(actors::ids)))
         .route("/-/actors/{type}/state", read_only(get(actors::inspect)))
-        .route("/-/actors/{type}/messages", read_only(get(actors::messages)))
+        .route(
+            "/-/actors/{type}/messages",
+            get(actors::messages)
+                .delete(actors::discard_all)
+                .fallback(|| async { Problem::method("GET, HEAD, DELETE") }),
+        )
         .route(
             "/-/actors/{type}/messages/{message}",
             delete(actors::discard).fallback(|| async { Problem::method("DELETE") }),

@@ -16,6 +16,8 @@ use crate::{
 
 /// The time in which the cluster forms, before the first fault.
 const FORMING: Duration = Duration::from_secs(5);
+/// Long enough for the backoff of a crashing handler to leave calm periods, after the other faults have ended.
+const BACKLOG_LASTS: Duration = Duration::from_secs(120);
 
 /// The faults under which an [`App`](crate::App) runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -98,7 +100,10 @@ pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Scri
     if !wanted.has_one_fault {
         vary_builtin(rng, &shape, &mut script);
     }
-    if app != BuiltinApp::Packages {
+    if app == BuiltinApp::Backlog {
+        script.cluster.pods = rng.random_bool(0.5);
+        script.lasts = BACKLOG_LASTS;
+    } else if app != BuiltinApp::Packages {
         script.cluster.pods = rng.random_bool(0.5);
         script.cluster.upgrade = !wanted.has_one_fault && rng.random_bool(0.15);
         // Most guarantees of caches and of actors in memory need a time without faults.

@@ -7,16 +7,19 @@ use bytes::Bytes;
 use deadpool_postgres::tokio_postgres::Row;
 
 use super::{
-    PostgresStore, check_id,
+    PostgresStore,
+    attempts::{Rewrite, RewriteReply},
+    check_id,
     commit::Commit,
     failure::Failure,
     lookups::{ReadHead, ReadOutcome, stored_message},
-    statements::{Access, Argument, Script, Statement},
+    statements::{Access, Argument, Script, Statement, WITHOUT_WAIT},
     values::{number, value},
 };
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
     core::services::{
+        attempts::Attempt,
         change::{Change, MessageId, QueueId},
         message_tables::{DueQueue, QueueHead, StoredMessage},
     },
@@ -55,8 +58,6 @@ const FIND_LACK: Statement = Statement::read(
 
 /// Makes a statement follow the index that has its order, whatever the statistics say.
 const BY_INDEX: &str = "enable_sort = off";
-/// For a write whose loss is harmless. It waits neither for the disk nor for a standby.
-pub(super) const WITHOUT_WAIT: &str = "synchronous_commit = off";
 
 /// Skips from one entry of the index to the next distinct one.
 const DUE: Statement = Statement {
@@ -90,6 +91,42 @@ const POSTPONE: Statement = Statement {
 const DISCARD: Statement =
     Statement::write("DELETE FROM datad_messages WHERE message = $1::uuid AND actor = $2 AND id = $3 RETURNING true");
 
+/// The newest go first, so that what is delivered meanwhile has no gap.
+const DISCARD_MANY: Statement = Statement {
+    settings: &[BY_INDEX],
+    ..Statement::write(
+        "DELETE FROM datad_messages WHERE message = ANY (ARRAY(
+            SELECT message FROM datad_messages WHERE actor = $1 AND id = $2 ORDER BY queue DESC, position DESC LIMIT $3 FOR UPDATE))
+        RETURNING true",
+    )
+};
+
+const NOW: Statement = Statement::read("SELECT floor(extract(epoch FROM now()) * 1000)::bigint");
+
+const UNENDED: Statement = Statement {
+    settings: &[BY_INDEX],
+    ..Statement::read(
+        "SELECT message::text, position, created_ms, due_ms, failures::bigint, error, ''::bytea, id, queue FROM datad_messages
+        WHERE actor = $1 AND due_ms >= 0 AND starts_with(error, $2) AND due_ms
+            BETWEEN floor(extract(epoch FROM now()) * 1000)::bigint AND floor(extract(epoch FROM now()) * 1000)::bigint + $3
+        ORDER BY due_ms DESC LIMIT $4",
+    )
+};
+
+/// Skips from the first entry of one type to that of the next.
+const OVERDUE_TYPES: Statement = Statement {
+    settings: &[BY_INDEX],
+    ..Statement::read(
+        "WITH RECURSIVE earliest AS (
+            (SELECT actor, due_ms, created_ms FROM datad_messages WHERE due_ms >= 0 ORDER BY actor, due_ms LIMIT 1)
+            UNION ALL SELECT next.* FROM earliest, LATERAL (
+                SELECT actor, due_ms, created_ms FROM datad_messages WHERE due_ms >= 0 AND actor > earliest.actor
+                ORDER BY actor, due_ms LIMIT 1) AS next)
+        SELECT actor, greatest(floor(extract(epoch FROM now()) * 1000)::bigint - greatest(due_ms, created_ms), 0)
+        FROM earliest WHERE due_ms <= extract(epoch FROM now()) * 1000",
+    )
+};
+
 const PENDING: Statement = Statement {
     settings: &[BY_INDEX],
     ..Statement::read(
@@ -116,6 +153,13 @@ const IDS: Statement = Statement {
 impl PostgresStore {
     async fn query(&self, statement: Statement, arguments: Vec<Argument>) -> Result<Vec<Row>, BoxError> {
         Ok(self.ready().await?.queries.call_repeatable(Script { statement, arguments }).await?)
+    }
+
+    async fn rewrite(&self, rewrite: Rewrite) -> Result<(), BoxError> {
+        match self.ready().await?.attempts.call_repeatable(rewrite).await? {
+            RewriteReply::Done => Ok(()),
+            RewriteReply::Locked => Err("another transaction has locked the row in datad_messages".into()),
+        }
     }
 
     /// Creates the tables if one is missing. Returns why they cannot be used.
@@ -159,7 +203,7 @@ impl MessageStore for PostgresStore {
     }
 
     async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError> {
-        Ok(self.ready().await?.heads.read(ReadHead { queue: queue.clone(), limit }).await?)
+        Ok(self.ready().await?.heads.call_repeatable(ReadHead { queue: queue.clone(), limit }).await?)
     }
 
     async fn due(
@@ -216,14 +260,12 @@ impl MessageStore for PostgresStore {
             Argument::number(limit),
         ];
         let rows = self.query(PENDING, arguments).await?;
-        let entry =
-            |row| Ok((QueueId { actor: after.actor, id: value(row, 7)?, name: value(row, 8)? }, stored_message(row)?));
-        rows.iter().map(entry).collect()
+        rows.iter().map(|row| listed_message(after.actor, row)).collect()
     }
 
     async fn outcome(&self, id: &StateId, key: &str) -> Result<Option<Bytes>, BoxError> {
         check_id(id)?;
-        Ok(self.ready().await?.outcomes.read(ReadOutcome { id: id.clone(), key: key.to_owned() }).await?)
+        Ok(self.ready().await?.outcomes.call_repeatable(ReadOutcome { id: id.clone(), key: key.to_owned() }).await?)
     }
 
     async fn expire_outcomes(&self, actor: &'static str, limit: usize) -> Result<usize, BoxError> {
@@ -235,6 +277,44 @@ impl MessageStore for PostgresStore {
         let arguments = vec![Argument::text(after.actor), Argument::text(&after.id), Argument::number(limit)];
         self.query(IDS, arguments).await?.iter().map(|row| Ok(value(row, 0)?)).collect()
     }
+
+    async fn discard_many(&self, id: &StateId, limit: usize) -> Result<usize, BoxError> {
+        let arguments = vec![Argument::text(id.actor), Argument::text(&id.id), Argument::number(limit)];
+        Ok(self.ready().await?.updates.call(Script { statement: DISCARD_MANY, arguments }).await?.len())
+    }
+
+    async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
+        let rows = self.query(NOW, Vec::new()).await?;
+        Ok(rows.first().map(|row| number(row, 0)).transpose()?)
+    }
+
+    async fn record_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        self.rewrite(Rewrite::recording(attempt)).await
+    }
+
+    async fn take_back_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        self.rewrite(Rewrite::taking_back(attempt)).await
+    }
+
+    async fn unended_attempts(
+        &self,
+        actor: &'static str,
+        within_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        let prefix = Argument::text(Attempt::NOTE_PREFIX);
+        let arguments = vec![Argument::text(actor), prefix, Argument::number(within_ms), Argument::number(limit)];
+        self.query(UNENDED, arguments).await?.iter().map(|row| listed_message(actor, row)).collect()
+    }
+
+    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError> {
+        self.query(OVERDUE_TYPES, Vec::new()).await?.iter().map(|row| Ok((value(row, 0)?, number(row, 1)?))).collect()
+    }
+}
+
+/// Reads a row that is followed by its receiver and its queue.
+fn listed_message(actor: &'static str, row: &Row) -> Result<(QueueId, StoredMessage), BoxError> {
+    Ok((QueueId { actor, id: value(row, 7)?, name: value(row, 8)? }, stored_message(row)?))
 }
 
 /// Escapes the characters that some encoding of a database lacks.

@@ -7,6 +7,7 @@
 //! This file decides what is retried. Retries run in the caller's future, so they end when that is dropped. A write is sent again
 //! only after the server has said that it was not applied.
 
+mod attempts;
 mod batcher;
 mod certificate;
 mod commit;
@@ -43,6 +44,7 @@ use tokio::{
 };
 
 use self::{
+    attempts::Rewrite,
     batcher::{Batcher, ConnectionShare},
     commit::Commit,
     connect::Connector,
@@ -89,6 +91,7 @@ struct Database {
 struct Batchers {
     writes: BatcherPair<Write>,
     commits: BatcherPair<Commit>,
+    attempts: BatcherPair<Rewrite>,
     reads: BatcherPair<Read>,
     heads: BatcherPair<ReadHead>,
     outcomes: BatcherPair<ReadOutcome>,
@@ -315,6 +318,7 @@ impl Batchers {
         Self {
             writes: BatcherPair::start(&writes),
             commits: BatcherPair::start(&writes),
+            attempts: BatcherPair::start(&writes),
             reads: BatcherPair::start(&reads),
             heads: BatcherPair::start(&reads),
             outcomes: BatcherPair::start(&reads),
@@ -345,7 +349,7 @@ impl<R: Request> BatcherPair<R> {
 }
 
 impl<R: Request + Clone> BatcherPair<R> {
-    async fn read(&self, request: R) -> Result<R::Reply, Failure> {
+    async fn call_repeatable(&self, request: R) -> Result<R::Reply, Failure> {
         match self.batched.call_repeatable(request.clone()).await {
             Err(Failure::BatchRejected) => self.single.call_repeatable(request).await,
             result => result,

@@ -8,8 +8,7 @@ use deadpool_postgres::tokio_postgres::error::SqlState;
 use super::{
     PostgresStore,
     failure::Failure,
-    messages::WITHOUT_WAIT,
-    statements::{Access, Argument, Script, Statement},
+    statements::{Access, Argument, Script, Statement, WITHOUT_WAIT},
     values::{bytes, number, value},
 };
 use crate::{

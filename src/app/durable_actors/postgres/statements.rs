@@ -22,6 +22,8 @@ pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// The states that the loads of a batch return together, and the size of a batch of writes. A larger state travels alone.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
+/// For a write whose loss is harmless. It waits neither for the disk nor for a standby.
+pub(super) const WITHOUT_WAIT: &str = "synchronous_commit = off";
 
 const FIND_TABLE: Statement = Statement {
     access: Access::Unchecked,

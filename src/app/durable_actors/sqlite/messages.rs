@@ -8,6 +8,7 @@ use super::{SqliteStore, write_state};
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
     core::services::{
+        attempts::Attempt,
         change::{Change, MessageId, QueueId, StateChange},
         message_tables::{DueQueue, QueueHead, StoredMessage},
     },
@@ -24,6 +25,9 @@ const CANCEL_ALL: &str =
 /// SQLite would walk over all rows that equal a bound with `>`. So the bound is the next possible name.
 const NEXT_DUE: &str = "SELECT due_ms, id, queue FROM datad_messages INDEXED BY datad_messages_due
     WHERE actor = ?1 AND (due_ms, id, queue) >= (?2, ?3, ?4) ORDER BY due_ms, id, queue LIMIT 1";
+const NEXT_TYPE: &str = "SELECT actor, due_ms, created_ms FROM datad_messages INDEXED BY datad_messages_due
+    WHERE actor >= ?1 ORDER BY actor, due_ms LIMIT 1";
+const REWRITE: &str = "UPDATE datad_messages SET failures = ?4, error = ?5, due_ms = ?6 WHERE message = ?1 AND failures = ?2 AND error IS ?3";
 
 #[async_trait]
 impl MessageStore for SqliteStore {
@@ -117,6 +121,80 @@ impl MessageStore for SqliteStore {
         let values = (after.actor, after.id.clone());
         self.read(move |connection| connection.prepare(&sql)?.query_and_then(values, |row| Ok(row.get(0)?))?.collect())
             .await
+    }
+
+    async fn discard_many(&self, id: &StateId, limit: usize) -> Result<usize, BoxError> {
+        let sql = format!(
+            "DELETE FROM datad_messages WHERE message IN (
+                SELECT message FROM datad_messages WHERE actor = ?1 AND id = ?2 ORDER BY queue DESC, position DESC LIMIT {limit})"
+        );
+        let values = (id.actor, id.id.clone());
+        Ok(self.write(0, move |transaction| transaction.execute(&sql, values)).await?)
+    }
+
+    async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
+        self.read(|connection| Ok(Some(now_ms(connection)?.try_into()?))).await
+    }
+
+    async fn record_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        let Attempt { message, failures, error, note, delay_ms, .. } = attempt.clone();
+        let update = self.write(0, move |transaction| {
+            let due_ms = now_ms(transaction)? + delay_ms.cast_signed();
+            transaction.prepare_cached(REWRITE)?.execute((
+                message.to_string(),
+                failures,
+                error,
+                failures + 1,
+                note,
+                due_ms,
+            ))
+        });
+        update.await?;
+        Ok(())
+    }
+
+    async fn take_back_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
+        let Attempt { message, failures, error, note, due_ms, .. } = attempt.clone();
+        let values = (message.to_string(), failures + 1, note, failures, error, due_ms.cast_signed());
+        self.write(0, move |transaction| transaction.prepare_cached(REWRITE)?.execute(values)).await?;
+        Ok(())
+    }
+
+    async fn unended_attempts(
+        &self,
+        actor: &'static str,
+        within_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
+        let sql = format!(
+            "SELECT message, position, created_ms, due_ms, failures, error, x'', id, queue FROM datad_messages INDEXED BY datad_messages_due
+             WHERE actor = ?1 AND due_ms BETWEEN ?2 AND ?2 + ?3 AND instr(error, ?4) = 1 ORDER BY due_ms DESC LIMIT {limit}"
+        );
+        let entry = move |row: &Row<'_>| Ok((QueueId { actor, id: row.get(7)?, name: row.get(8)? }, message(row)?));
+        let search = self.read(move |connection| {
+            let values = (actor, now_ms(connection)?, within_ms.cast_signed(), Attempt::NOTE_PREFIX);
+            connection.prepare(&sql)?.query_and_then(values, entry)?.collect()
+        });
+        search.await
+    }
+
+    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError> {
+        self.read(overdue_types).await
+    }
+}
+
+fn overdue_types(connection: &Connection) -> Result<Vec<(String, u64)>, BoxError> {
+    let now_ms = now_ms(connection)?;
+    let mut next = connection.prepare_cached(NEXT_TYPE)?;
+    let mut types = Vec::new();
+    let mut bound = String::new();
+    loop {
+        let first: Option<(String, i64, i64)> = next.query_row([&bound], |row| row.try_into()).optional()?;
+        let Some((actor, due_ms, created_ms)) = first else { return Ok(types) };
+        bound = format!("{actor}\u{1}");
+        if due_ms <= now_ms {
+            types.push((actor, u64::try_from(now_ms - due_ms.max(created_ms)).unwrap_or(0)));
+        }
     }
 }
 

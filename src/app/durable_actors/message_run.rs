@@ -1,0 +1,28 @@
+//! One attempt of a message or a timer, as its handler sees it.
+
+use std::{
+    sync::{Mutex, MutexGuard},
+    time::{Duration, SystemTime},
+};
+
+use crate::core::services::{change::MessageId, message_tables::StoredMessage};
+
+/// What the handler of a message or a timer shares with its delivery.
+pub(super) struct MessageRun {
+    pub(super) id: MessageId,
+    pub(super) failures: u32,
+    pub(super) created: SystemTime,
+    retry_delay: Mutex<Option<Duration>>,
+}
+
+impl MessageRun {
+    pub(super) fn of(row: &StoredMessage) -> Self {
+        let created = SystemTime::UNIX_EPOCH + Duration::from_millis(row.created_ms);
+        Self { id: row.id, failures: row.failures, created, retry_delay: Mutex::default() }
+    }
+
+    /// Returns the delay that the handler has named.
+    pub(super) fn retry_delay(&self) -> MutexGuard<'_, Option<Duration>> {
+        self.retry_delay.lock().expect("no panic under this lock")
+    }
+}
