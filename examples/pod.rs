@@ -29,12 +29,7 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use datad_gossip::{
-    Activation, Cache, Client, KeyActor, Node, NodeBuilder,
-    gateway::Gateway,
-    key::Key,
-    ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
-};
+use datad_gossip::{Cache, CallError, Client, Node, NodeBuilder, actor, gateway::Gateway};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -50,6 +45,9 @@ const ADMIN_PORT: u16 = 9090;
 const ROUTING_DELAY: Duration = Duration::from_secs(5);
 /// How long running requests may then take.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Any name of this length is a valid id.
+const USER_BYTES_MAX: usize = 60;
+const CART_ITEMS_MAX: usize = 10_000;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -59,7 +57,7 @@ async fn main() -> anyhow::Result<()> {
 
     let prices = Cache::<String, u64>::builder("prices").ttl(Duration::from_secs(600)).loader(|item, _| load(item));
     // The pod gets no actors before `Shop::open` has found that it works.
-    let node = node_builder()?.cache(&prices).actor(|| Cart).hosting(false).start().await?;
+    let node = node_builder()?.cache(&prices).in_memory::<Cart>().hosting(false).start().await?;
     let shop = Shop { client: node.client(), prices, is_open: Arc::default() };
 
     let admin = listen(&node, ADMIN_PORT).await?;
@@ -136,16 +134,11 @@ impl Shop {
         self.client.set_hosting(true);
         self.is_open.store(true, Ordering::Release);
     }
-
-    async fn ask_cart(&self, user: &str, item: Option<String>) -> Result<Json<Items>, Refusal> {
-        let key = Key::escape(user).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
-        self.client.actor::<Cart>(&key).ask(item).await.map(Json).map_err(unavailable)
-    }
 }
 
-type Refusal = (StatusCode, String);
+type HttpError = (StatusCode, String);
 
-fn unavailable(error: impl Display) -> Refusal {
+fn unavailable(error: impl Display) -> HttpError {
     (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
@@ -164,65 +157,59 @@ async fn readiness(State(shop): State<Shop>) -> StatusCode {
     if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
-async fn price(State(shop): State<Shop>, Path(item): Path<String>) -> Result<Json<u64>, Refusal> {
+async fn price(State(shop): State<Shop>, Path(item): Path<String>) -> Result<Json<u64>, HttpError> {
     match shop.prices.get(&item).await.map_err(unavailable)? {
         Some(price) => Ok(Json(*price)),
         None => Err((StatusCode::NOT_FOUND, format!("there is no {item}"))),
     }
 }
 
-async fn invalidate(State(shop): State<Shop>, Path(item): Path<String>) -> Result<(), Refusal> {
+async fn invalidate(State(shop): State<Shop>, Path(item): Path<String>) -> Result<(), HttpError> {
     shop.prices.invalidate(&item).await.map_err(unavailable)
 }
 
-async fn show_cart(State(shop): State<Shop>, Path(user): Path<String>) -> Result<Json<Items>, Refusal> {
-    shop.ask_cart(&user, None).await
+async fn show_cart(State(shop): State<Shop>, Path(user): Path<String>) -> Result<Json<Items>, HttpError> {
+    cart_of(&shop, &user)?.items().await.map(Json).map_err(unavailable)
 }
 
-async fn add_to_cart(State(shop): State<Shop>, Path(user): Path<String>, item: String) -> Result<Json<Items>, Refusal> {
-    shop.ask_cart(&user, Some(item)).await
+async fn add_to_cart(
+    State(shop): State<Shop>,
+    Path(user): Path<String>,
+    item: String,
+) -> Result<Json<Items>, HttpError> {
+    match cart_of(&shop, &user)?.add(item).await {
+        Ok(items) => Ok(Json(items)),
+        Err(CallError::Refused(CartFull)) => Err((StatusCode::CONFLICT, "the cart is full".to_owned())),
+        Err(error) => Err(unavailable(error)),
+    }
 }
 
-struct Cart;
+fn cart_of(shop: &Shop, user: &str) -> Result<CartHandle, HttpError> {
+    if user.len() > USER_BYTES_MAX {
+        return Err((StatusCode::BAD_REQUEST, format!("a user's name has at most {USER_BYTES_MAX} bytes")));
+    }
+    Ok(Cart::at(&shop.client, user))
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Cart(Items);
 
 type Items = Vec<String>;
 
-/// Adds an item, if there is one, and replies with all items.
-struct Add(Option<String>, RpcReplyPort<Items>);
-impl ractor::Message for Add {}
-
-impl Actor for Cart {
-    type Msg = Add;
-    type State = Items;
-    type Arguments = Activation<Items>;
-
-    async fn pre_start(&self, _: ActorRef<Add>, start: Activation<Items>) -> Result<Items, ActorProcessingErr> {
-        Ok(start.memory.unwrap_or_default())
+#[actor(name = "shop-cart", id = str)]
+impl Cart {
+    async fn items(&self) -> Items {
+        self.0.clone()
     }
 
-    async fn handle(
-        &self,
-        _: ActorRef<Add>,
-        Add(item, reply): Add,
-        items: &mut Items,
-    ) -> Result<(), ActorProcessingErr> {
-        items.extend(item);
-        let _ = reply.send(items.clone());
-        Ok(())
+    async fn add(&mut self, item: String) -> Result<Items, CartFull> {
+        if self.0.len() >= CART_ITEMS_MAX {
+            return Err(CartFull);
+        }
+        self.0.push(item);
+        Ok(self.0.clone())
     }
 }
 
-impl KeyActor for Cart {
-    type Request = Option<String>;
-    type Reply = Items;
-    type Memory = Items;
-    const NAME: &'static str = "cart";
-
-    fn message(item: Option<String>, reply: RpcReplyPort<Items>) -> Add {
-        Add(item, reply)
-    }
-
-    fn hand_over(reply: RpcReplyPort<Items>) -> Option<Add> {
-        Some(Add(None, reply))
-    }
-}
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+struct CartFull;

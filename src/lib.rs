@@ -2,12 +2,50 @@
 //!
 //! Each process of your application runs one [`Node`]. Start with the [guide].
 //!
+//! A cache loads each value once for the whole cluster:
+//!
+//! ```
+//! use datad_gossip::{Cache, Node};
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let squares = Cache::<u64, u64>::builder("squares").loader(|n, _| async move { anyhow::Ok(Some(n * n)) });
+//!     let _node = Node::from_env()?.cache(&squares).start().await?;
+//!     println!("{:?}", squares.get(&7).await?); // One node loads it for all.
+//!     Ok(())
+//! }
+//! ```
+//!
+//! An actor has one instance for each id, and any node can call its methods:
+//!
+//! ```
+//! use datad_gossip::{Node, actor};
+//!
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
+//!
+//! #[actor(name = "counter", id = str)]
+//! impl Counter {
+//!     async fn add(&mut self, amount: u64) -> u64 {
+//!         self.0 += amount;
+//!         self.0
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let node = Node::from_env()?.in_memory::<Counter>().start().await?;
+//!     println!("{}", Counter::at(&node.client(), "visits").add(2).await?); // The same counter at every node.
+//!     Ok(())
+//! }
+//! ```
+//!
 //! | use | what you get | guide |
 //! | --- | --- | --- |
 //! | mirrors, and other [`providers`] | Each key is fetched from its origin once and kept on several nodes. Any node serves it. | [providers](guide::providers) |
 //! | a typed [`Cache`] | One node loads a value for the whole cluster. An invalidation reaches all nodes. | [caches](guide::caches) |
-//! | a [`KeyActor`] | Each key has one instance, which moves with its state during a deployment. | [actors](guide::actors) |
-//! | a [`Durable`] actor | Its state survives crashes, and it has messages and timers. | [durable actors](guide::durable_actors) |
+//! | an [`actor`] | Each id has one instance, which moves with its state during a deployment. | [actors](guide::actors) |
+//! | a [`durable`] actor | Its state survives crashes, and it has messages and timers. | [durable actors](guide::durable_actors) |
 //!
 //! The durable state of actors lives in your database: PostgreSQL, SQLite or a store of your own.
 //!
@@ -73,13 +111,6 @@
 //! - [`Client::map`] sends it for every key with a prefix.
 //!
 //! `examples/grep.rs` uses this to search git mirrors.
-//!
-//! # Actors by key
-//!
-//! A [`KeyActor`] is a [`ractor`] actor with one instance per key in the cluster, such as a session or a quota.
-//! Register it with [`NodeBuilder::actor`] and call it through [`Client::actor`]. The first request starts the
-//! instance. When its node stops or the key's owner changes, it moves along with its state. `examples/allowance.rs`
-//! implements a cluster-wide quota. A [`Durable`] actor keeps its state in your database instead, and survives crashes.
 //!
 //! # Watching for changes
 //!
@@ -173,6 +204,8 @@ pub mod guide {
 
     /// [embedding]: crate::guide#dependencies
     /// [survives encoding]: crate::guide::caches#settings-and-limits
+    /// [actor in memory]: crate::guide::actors
+    /// [methods]: crate::guide::actors#methods
     /// [escaped]: crate::guide::actors#rules-and-limits
     ///
     #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/durable-actors.md"))]
@@ -215,9 +248,11 @@ pub use self::core::{
 };
 pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext, Written};
 pub use app::durable_actors::{self, Durable, DurableError};
-pub use app::key_actors::{Activation, KeyActor, KeyActorHandle};
+pub use app::key_actors::{Activation, ActorContext, KeyActor, KeyActorHandle};
+pub use app::methods::{self, CallError};
 pub use client::transport::{KeyTransport, PathError, PathTransport};
 pub use client::{Client, MessageError, Nodes, Replied, WatchEvent};
+pub use datad_gossip_macros::{actor, durable};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{EnvError, LazyClient, Node, NodeBuilder};
 pub use operations::events::EventItem;

@@ -1,48 +1,50 @@
 //! Customers for the shop, and a check of its books. The simulator and the test on PostgreSQL use both.
 
-use datad_gossip::{Client, DurableError};
+use datad_gossip::{CallError, Client};
 
-use super::shop::{Account, AccountRequest, BOX_OFFICE, PRICE, Seat, SeatRequest};
+use super::shop::{Account, BOX_OFFICE, PRICE, Refusal, Seat};
 
 const CUSTOMERS: u64 = 6;
 const SEATS: u64 = 40;
 
 /// Acts as a customer. All choices, and the idempotency keys, follow from the `random` number.
-pub(crate) async fn visit(client: &Client, random: u64) -> Result<(), DurableError> {
+pub(crate) async fn visit(client: &Client, random: u64) -> Result<(), CallError<Refusal>> {
     let [action, customer, other, seat, amount, ..] = random.to_le_bytes().map(u64::from);
     let customer = 1 + customer % CUSTOMERS;
-    let request = match action % 10 {
-        0..2 => AccountRequest::TopUp(amount % 40),
-        2..6 => AccountRequest::Transfer { to: 1 + other % CUSTOMERS, amount: amount % 20 },
+    let account = Account::at(client, &customer);
+    match action % 10 {
+        0..2 => account.top_up(amount % 40).once(random.to_string()).await.map_err(CallError::widen),
+        2..6 => account.transfer(1 + other % CUSTOMERS, amount % 20).once(random.to_string()).await,
         action => {
-            let seat = client.durable::<Seat>(&(seat % SEATS));
-            seat.ask_once(format!("hold-{random}"), SeatRequest::Hold(customer)).await?;
+            let seat = Seat::at(client, &(seat % SEATS));
+            seat.hold(customer).once(format!("hold-{random}")).await?;
             if action == 9 {
-                seat.ask_once(format!("buy-{random}"), SeatRequest::Buy(customer)).await?;
+                seat.buy(customer).once(format!("buy-{random}")).await?;
             }
-            return Ok(());
+            Ok(())
         }
-    };
-    client.durable::<Account>(&customer).ask_once(random.to_string(), request).await.map(drop)
+    }
 }
 
 /// Checks a shop without pending messages against the sum that the payment API has `charged`. Returns the number of sold seats.
-pub(crate) async fn check(client: &Client, charged: u64) -> Result<u64, DurableError> {
-    let mut accounts = Vec::new();
+pub(crate) async fn check(client: &Client, charged: u64) -> Result<u64, CallError> {
+    let mut balances = Vec::new();
+    let mut seats = Vec::new();
     for id in 0..=CUSTOMERS {
-        accounts.push(client.durable::<Account>(&id).ask(AccountRequest::Read).await?);
+        balances.push(Account::at(client, &id).balance().await?);
+        seats.push(Account::at(client, &id).seats().await?);
     }
-    assert_eq!(accounts.iter().map(|account| account.balance).sum::<u64>(), charged, "money is conserved");
+    assert_eq!(balances.iter().sum::<u64>(), charged, "money is conserved");
     let mut sold = 0;
     for id in 0..SEATS {
-        let owners: Vec<u64> = (0..=CUSTOMERS).filter(|owner| accounts[*owner as usize].seats.contains(&id)).collect();
-        match client.durable::<Seat>(&id).ask(SeatRequest::Read).await? {
+        let owners: Vec<u64> = (0..=CUSTOMERS).filter(|owner| seats[*owner as usize].contains(&id)).collect();
+        match Seat::at(client, &id).status().await? {
             Seat::Free => assert!(owners.is_empty(), "seat {id} is free, but {owners:?} have paid for it"),
             Seat::Sold(customer) => assert_eq!(owners, [customer], "seat {id} has one owner"),
             seat => panic!("seat {id} is still {seat:?}"),
         }
         sold += owners.len() as u64;
     }
-    assert_eq!(accounts[BOX_OFFICE as usize].balance, sold * PRICE, "each seat is paid once");
+    assert_eq!(balances[BOX_OFFICE as usize], sold * PRICE, "each seat is paid once");
     Ok(sold)
 }

@@ -5,10 +5,9 @@ use std::{sync::Arc, time::Duration};
 use anyhow::ensure;
 use bytes::Bytes;
 use datad_gossip::{
-    Activation, KeyActor,
+    actor,
     durable_actors::{MessageId, MessageStore, SaveError, SqliteStore, StateId, Store, Stored},
     provider::{BoxError, async_trait},
-    ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
 };
 use tokio::sync::watch;
 
@@ -24,7 +23,7 @@ pub(crate) const FAULTS: [(&str, &str); 7] = [
     ("poison", "a charge that always fails"),
     ("overload", "300 charges of one card, at one a second"),
     ("catalog", "the loader of a cache fails"),
-    ("crash", "an actor in memory fails, and loses its state"),
+    ("crash", "an actor in memory panics, and loses its state"),
     ("repair", "ends the faults, except for the poison"),
 ];
 
@@ -99,38 +98,17 @@ impl Store for Connection {
 }
 
 /// Counts the visits of a page, in memory.
-pub(crate) struct Visits;
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Visits(u64);
 
-pub(crate) struct Add(u64, RpcReplyPort<u64>);
-impl ractor::Message for Add {}
-
-impl Actor for Visits {
-    type Msg = Add;
-    type State = u64;
-    type Arguments = Activation<u64>;
-
-    async fn pre_start(&self, _: ActorRef<Add>, start: Activation<u64>) -> Result<u64, ActorProcessingErr> {
-        Ok(start.memory.unwrap_or(1))
+#[actor(name = "shop-visits", id = str)]
+impl Visits {
+    pub(crate) async fn count(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
     }
 
-    async fn handle(&self, _: ActorRef<Add>, Add(count, reply): Add, sum: &mut u64) -> Result<(), ActorProcessingErr> {
-        *sum = sum.checked_add(count).ok_or("the count has overflowed")?;
-        let _ = reply.send(*sum);
-        Ok(())
-    }
-}
-
-impl KeyActor for Visits {
-    type Request = u64;
-    type Reply = u64;
-    type Memory = u64;
-    const NAME: &'static str = "visits";
-
-    fn message(count: u64, reply: RpcReplyPort<u64>) -> Add {
-        Add(count, reply)
-    }
-
-    fn hand_over(reply: RpcReplyPort<u64>) -> Option<Add> {
-        Some(Add(0, reply))
+    pub(crate) async fn crash(&self) {
+        panic!("the counter has a bug");
     }
 }

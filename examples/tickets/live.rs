@@ -25,11 +25,10 @@ use std::{
 
 use anyhow::Context;
 use datad_gossip::{
-    Cache, Client, ClusterKey, config::NodeConfig, durable_actors::SqliteStore, gateway::Gateway, key::Key,
-    testing::Cluster,
+    Cache, Client, ClusterKey, config::NodeConfig, durable_actors::SqliteStore, gateway::Gateway, testing::Cluster,
 };
 use faults::{BUSY_CARD, Connection, FAULTS, Faults, HUNG_CARD, INVALID_CARD, Payments, Visits};
-use shop::{Account, AccountRequest, Shop};
+use shop::{Account, Shop};
 use tokio::{net::TcpListener, sync::mpsc, time::sleep};
 
 const NODES: usize = 3;
@@ -55,7 +54,7 @@ async fn main() -> anyhow::Result<()> {
         move |number, node| {
             let store = Connection { store: store.clone(), faults: (number == NODES - 1).then(|| faults.clone()) };
             let shop = Shop { payments: Box::new(Payments(faults.clone())), hold_time: Duration::from_secs(60) };
-            shop::register(node, store, shop).cache(&events).actor(|| Visits)
+            shop::register(node, store, shop).cache(&events).in_memory::<Visits>()
         }
     };
     let cluster = Cluster::with_config(NODES, NodeConfig::default(), setup).await?;
@@ -97,10 +96,10 @@ fn events(faults: Arc<Faults>) -> Cache<u64, String> {
 async fn keep_visiting(client: Client, events: Cache<u64, String>) {
     loop {
         let random: u64 = rand::random();
-        let page = Key::new(format!("event/{}", random % 5)).expect("it is a valid key");
+        let page = format!("event/{}", random % 5);
         // The shop refuses some of these, such as a hold of a seat that is taken.
         let _ = events.get(&(random % 5)).await;
-        let _ = client.actor::<Visits>(&page).ask(1).await;
+        let _ = Visits::at(&client, &page).count().await;
         let _ = audit::visit(&client, random).await;
         sleep(VISIT_INTERVAL).await;
     }
@@ -108,7 +107,7 @@ async fn keep_visiting(client: Client, events: Cache<u64, String>) {
 
 /// Starts the fault of this name.
 async fn cause(name: &str, faults: &Faults, client: &Client) -> anyhow::Result<()> {
-    let top_up = async |account| client.durable::<Account>(&account).ask(AccountRequest::TopUp(10)).await;
+    let top_up = |account| Account::at(client, &account).top_up(10);
     match name {
         "hang" => {
             faults.is_api_hung.send_replace(true);
@@ -128,7 +127,7 @@ async fn cause(name: &str, faults: &Faults, client: &Client) -> anyhow::Result<(
             faults.is_catalog_down.send_replace(true);
         }
         "crash" => {
-            let _ = client.actor::<Visits>(&Key::new("event/0")?).ask(u64::MAX).await;
+            let _ = Visits::at(client, "event/0").crash().await;
         }
         "repair" => faults.repair(),
         _ => anyhow::bail!("there is no fault {name:?}"),

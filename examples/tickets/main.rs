@@ -13,11 +13,11 @@ use std::{
 
 use anyhow::{Context, ensure};
 use datad_gossip::{
-    Node,
+    CallError, Node,
     durable_actors::{MessageId, SqliteStore},
     provider::async_trait,
 };
-use shop::{Account, AccountRequest, BOX_OFFICE, PRICE, PaymentApi, Seat, SeatRequest, Shop};
+use shop::{Account, BOX_OFFICE, PRICE, PaymentApi, Refusal, Seat, Shop};
 use tokio::time::sleep;
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -41,33 +41,37 @@ async fn main() -> anyhow::Result<()> {
     let path = std::env::args_os().nth(1).context("name a file for the store, such as tickets.db")?;
     let settings = Shop { payments: Box::<FlakyApi>::default(), hold_time: Duration::from_secs(2) };
     let node = shop::register(Node::from_env()?, SqliteStore::open(path).await?, settings).start().await?;
-    let account = |id| node.client().durable::<Account>(&id);
-    let seat = |id| node.client().durable::<Seat>(&id);
+    let account = |id| Account::at(&node.client(), &id);
+    let seat = |id| Seat::at(&node.client(), &id);
 
-    account(1).ask_once("top-up", AccountRequest::TopUp(100)).await?;
-    while account(1).ask(AccountRequest::Read).await?.balance == 0 {
+    account(1).top_up(100).once("top-up").await?;
+    while account(1).balance().await? == 0 {
         sleep(PAUSE).await;
     }
-    account(1).ask_once("gift", AccountRequest::Transfer { to: 2, amount: 40 }).await?;
+    account(1).transfer(2, 40).once("gift").await?;
+    match account(1).transfer(2, 1_000).await {
+        Err(CallError::Refused(Refusal::Overdrawn { by })) => println!("account 1 lacks {by} for a larger gift"),
+        other => other?,
+    }
 
     // A hold of an earlier run may have expired.
-    if seat(1).ask(SeatRequest::Read).await? == Seat::Free {
-        seat(1).ask(SeatRequest::Hold(1)).await?;
+    if seat(1).status().await? == Seat::Free {
+        seat(1).hold(1).await?;
     }
-    if seat(1).ask(SeatRequest::Read).await? == Seat::Held(1) {
-        seat(1).ask(SeatRequest::Buy(1)).await?;
+    if seat(1).status().await? == Seat::Held(1) {
+        seat(1).buy(1).await?;
     }
-    seat(2).ask_once("hold", SeatRequest::Hold(2)).await?;
+    seat(2).hold(2).once("hold").await?;
     println!("account 1 buys seat 1 for {PRICE}; account 2 holds seat 2, and lets that expire");
-    while seat(2).ask(SeatRequest::Read).await? != Seat::Free {
+    while seat(2).status().await? != Seat::Free {
         sleep(PAUSE).await;
     }
 
     for id in [BOX_OFFICE, 1, 2] {
-        println!("account {id}: {:?}", account(id).ask(AccountRequest::Read).await?);
+        println!("account {id}: balance {}, seats {:?}", account(id).balance().await?, account(id).seats().await?);
     }
     for id in [1, 2] {
-        println!("seat {id}: {:?}", seat(id).ask(SeatRequest::Read).await?);
+        println!("seat {id}: {:?}", seat(id).status().await?);
     }
     node.shutdown().await;
     Ok(())

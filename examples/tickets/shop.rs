@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use datad_gossip::{
-    Durable, NodeBuilder,
+    NodeBuilder, durable,
     durable_actors::{Context, MessageId, Store},
     provider::async_trait,
 };
@@ -30,53 +30,69 @@ pub(crate) fn register(node: NodeBuilder, store: impl Store + Clone, shop: Shop)
     node.durable::<Account>(store.clone()).durable::<Seat>(store.clone()).durable::<Card>(store).resource(shop)
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+/// Why the shop does not do what a customer asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Refusal {
+    Overdrawn { by: u64 },
+    SeatTaken,
+    SeatNotHeld,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Account {
-    pub(crate) balance: u64,
-    pub(crate) seats: BTreeSet<u64>,
-    pub(crate) declined_charges: u64,
+    balance: u64,
+    seats: BTreeSet<u64>,
+    declined_charges: u64,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum AccountRequest {
-    Read,
-    TopUp(u64),
-    Transfer { to: u64, amount: u64 },
-    // The others are messages.
-    Credit(u64),
-    Declined,
-    Pay { seat: u64 },
-}
+#[durable(name = "shop-account", id = u64)]
+impl Account {
+    pub(crate) async fn balance(&self) -> u64 {
+        self.balance
+    }
 
-impl Durable for Account {
-    const NAME: &str = "account";
-    type Id = u64;
-    type Request = AccountRequest;
-    type Reply = Self;
+    pub(crate) async fn seats(&self) -> BTreeSet<u64> {
+        self.seats.clone()
+    }
 
-    async fn handle(&mut self, request: AccountRequest, context: &Context) -> anyhow::Result<Self> {
-        match request {
-            AccountRequest::Read => {}
-            AccountRequest::TopUp(amount) => context.send::<Card>(&context.id()?, Charge(amount))?,
-            AccountRequest::Transfer { to, amount } => {
-                ensure!(self.balance >= amount, "the balance is only {}", self.balance);
-                self.balance -= amount;
-                context.send::<Account>(&to, AccountRequest::Credit(amount))?;
-            }
-            AccountRequest::Credit(amount) => self.balance += amount,
-            AccountRequest::Declined => self.declined_charges += 1,
-            // An error would only be retried, so the refusal is a message back.
-            AccountRequest::Pay { seat } if self.balance < PRICE => {
-                context.send::<Seat>(&seat, SeatRequest::Release)?
-            }
-            AccountRequest::Pay { seat } => {
-                self.balance -= PRICE;
-                self.seats.insert(seat);
-                context.send::<Account>(&BOX_OFFICE, AccountRequest::Credit(PRICE))?;
-                context.send::<Seat>(&seat, SeatRequest::Paid(context.id()?))?;
-            }
+    pub(crate) async fn top_up(&self, context: &Context, amount: u64) -> anyhow::Result<()> {
+        Ok(context.to::<Card>(&context.id()?).charge(amount)?)
+    }
+
+    pub(crate) async fn transfer(
+        &mut self,
+        context: &Context,
+        to: u64,
+        amount: u64,
+    ) -> anyhow::Result<Result<(), Refusal>> {
+        if amount > self.balance {
+            return Ok(Err(Refusal::Overdrawn { by: amount - self.balance }));
         }
-        Ok(self.clone())
+        self.balance -= amount;
+        context.to::<Account>(&to).credit(amount)?;
+        Ok(Ok(()))
+    }
+
+    // The others are messages. They are private, so only this module can send or call them.
+
+    async fn credit(&mut self, amount: u64) {
+        self.balance += amount;
+    }
+
+    async fn declined(&mut self) {
+        self.declined_charges += 1;
+    }
+
+    async fn pay(&mut self, context: &Context, seat: u64) -> anyhow::Result<()> {
+        // A message has no caller, so its refusal is a message back.
+        if self.balance < PRICE {
+            return Ok(context.to::<Seat>(&seat).release()?);
+        }
+        self.balance -= PRICE;
+        self.seats.insert(seat);
+        context.to::<Account>(&BOX_OFFICE).credit(PRICE)?;
+        context.to::<Seat>(&seat).paid(context.id()?)?;
+        Ok(())
     }
 }
 
@@ -90,40 +106,37 @@ pub(crate) enum Seat {
     Sold(u64),
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum SeatRequest {
-    Read,
-    Hold(u64),
-    Buy(u64),
-    // The others are messages.
-    Paid(u64),
-    Release,
-}
+#[durable(name = "shop-seat", id = u64)]
+impl Seat {
+    pub(crate) async fn status(&self) -> Self {
+        *self
+    }
 
-impl Durable for Seat {
-    const NAME: &str = "seat";
-    type Id = u64;
-    type Request = SeatRequest;
-    type Reply = Self;
-
-    async fn handle(&mut self, request: SeatRequest, context: &Context) -> anyhow::Result<Self> {
-        match request {
-            SeatRequest::Read => {}
-            SeatRequest::Hold(customer) => {
-                ensure!(*self == Self::Free, "the seat is taken");
-                *self = Self::Held(customer);
-                context.set_timer::<Self>("expire", context.resource::<Shop>()?.hold_time, SeatRequest::Release)?;
-            }
-            SeatRequest::Buy(customer) => {
-                ensure!(*self == Self::Held(customer), "you do not hold the seat");
-                *self = Self::Paying(customer);
-                context.cancel_timer("expire");
-                context.send::<Account>(&customer, AccountRequest::Pay { seat: context.id()? })?;
-            }
-            SeatRequest::Paid(customer) => *self = Self::Sold(customer),
-            SeatRequest::Release => *self = Self::Free,
+    pub(crate) async fn hold(&mut self, context: &Context, customer: u64) -> anyhow::Result<Result<(), Refusal>> {
+        if *self != Self::Free {
+            return Ok(Err(Refusal::SeatTaken));
         }
-        Ok(*self)
+        *self = Self::Held(customer);
+        context.timer::<Self>("expire", context.resource::<Shop>()?.hold_time).release()?;
+        Ok(Ok(()))
+    }
+
+    pub(crate) async fn buy(&mut self, context: &Context, customer: u64) -> anyhow::Result<Result<(), Refusal>> {
+        if *self != Self::Held(customer) {
+            return Ok(Err(Refusal::SeatNotHeld));
+        }
+        *self = Self::Paying(customer);
+        context.cancel_timer("expire");
+        context.to::<Account>(&customer).pay(context.id()?)?;
+        Ok(Ok(()))
+    }
+
+    async fn paid(&mut self, customer: u64) {
+        *self = Self::Sold(customer);
+    }
+
+    async fn release(&mut self) {
+        *self = Self::Free;
     }
 }
 
@@ -131,20 +144,16 @@ impl Durable for Seat {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Card;
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Charge(u64);
-
-impl Durable for Card {
-    const NAME: &str = "card";
-    type Id = u64;
-    type Request = Charge;
-    type Reply = ();
-
-    async fn handle(&mut self, Charge(amount): Charge, context: &Context) -> anyhow::Result<()> {
+#[durable(name = "shop-card", id = u64)]
+impl Card {
+    async fn charge(&self, context: &Context, amount: u64) -> anyhow::Result<()> {
         let account = context.id()?;
         let key = context.message_id().context("a charge must be sent as a message")?;
-        let is_accepted = context.resource::<Shop>()?.payments.charge(key, account, amount).await?;
-        let result = if is_accepted { AccountRequest::Credit(amount) } else { AccountRequest::Declined };
-        Ok(context.send::<Account>(&account, result)?)
+        if context.resource::<Shop>()?.payments.charge(key, account, amount).await? {
+            context.to::<Account>(&account).credit(amount)?;
+        } else {
+            context.to::<Account>(&account).declined()?;
+        }
+        Ok(())
     }
 }

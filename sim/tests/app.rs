@@ -9,6 +9,8 @@ mod durable;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../examples/shop/main.rs"]
 mod example;
+#[path = "app/methods.rs"]
+mod methods;
 mod readme;
 #[path = "app/stalls.rs"]
 mod stalls;

@@ -8,6 +8,7 @@
 //! | `durable_actors` | actors with their state in a database |
 //! | `cache` | the typed cache |
 //! | `inspect` | what operators see of all these |
+//! | `methods` | actors of both kinds that are written as methods |
 //!
 //! Each imports only those above it. `encoding` imports nothing of the node, because providers use it for their messages.
 
@@ -16,4 +17,5 @@ pub mod durable_actors;
 pub(crate) mod encoding;
 pub(crate) mod inspect;
 pub(crate) mod key_actors;
+pub mod methods;
 pub(crate) mod services;

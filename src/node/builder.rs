@@ -13,6 +13,7 @@ use crate::{
         durable_actors::{Durable, DurableType, Store},
         inspect,
         key_actors::{ActorType, KeyActor},
+        methods::{self, InMemory},
         services::{Home, Service, calls::Link, deadlock::Waits},
     },
     client::Client,
@@ -131,6 +132,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Hosts actors of type `A`, which has an [`actor`](crate::actor) block. Their state is in memory.
+    #[must_use]
+    pub fn in_memory<A: InMemory>(mut self) -> Self {
+        self.services.push(Box::new(methods::actor_type::<A>()));
+        self
+    }
+
     /// Hosts [key actors](KeyActor) of the type that `make` returns.
     #[must_use]
     pub fn actor<A: KeyActor>(mut self, make: impl Fn() -> A + Send + Sync + 'static) -> Self {
@@ -145,8 +153,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Gives the handlers of durable actors a value of the application, such as an HTTP client. They find it by its type, with
-    /// [`Context::resource`](crate::durable_actors::Context::resource). A later value of that type replaces it.
+    /// Gives the handlers of actors a value of the application, such as an HTTP client. They find it by its type, with
+    /// [`ActorContext::resource`](crate::ActorContext::resource). A later value of that type replaces it.
     #[must_use]
     pub fn resource<T: Send + Sync + 'static>(mut self, value: T) -> Self {
         self.resources.insert(Arc::new(value));

@@ -52,12 +52,15 @@ mod key_actors;
 mod loaders;
 mod logs;
 mod messages;
+mod methods;
 mod missed_updates;
 mod observing;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod processes;
 mod provider_suite;
+#[cfg(all(feature = "metrics", feature = "sqlite"))]
+mod released_examples;
 mod service;
 mod sqlite;
 #[cfg(all(feature = "postgres", feature = "sqlite"))]

@@ -87,13 +87,13 @@ fn assert_lacks(text: &str, parts: &[&str]) {
 
 /// What the admin sees of the faults.
 const CAUSES: [&str; 7] = [
-    "the handler of card 11 has been blocked for",
-    "node-2 cannot use the store of the actor types account, card, seat: connection refused",
-    "to card 13 has failed",
+    "the handler of shop-card 11 has been blocked for",
+    "node-2 cannot use the store of the actor types shop-account, shop-card, shop-seat: connection refused",
+    "to shop-card 13 has failed",
     "the payment API returns 400",
-    "card 12 is overloaded",
+    "shop-card 12 is overloaded",
     "the catalog returns 503",
-    "the state of visits event/0 was lost",
+    "the state of shop-visits \"event/0\" was lost",
 ];
 const PRIVATE: [&str; 6] = ["card 11", "card 12", "card 13", "invalid card", "catalog returns", "event/0"];
 const ALERTS: [&str; 6] = [
@@ -110,10 +110,14 @@ async fn the_tools_show_the_cause_of_each_fault_and_its_ids_only_to_the_admin() 
     let mut shop = Shop::start().await;
     let prometheus = Prometheus::of_ports(shop.folder.path(), &shop.ports);
     let status = shop.anyone(&["status"]).await;
-    assert_has(&status, &["HIT RATIO", "events", "LONGEST QUEUES", "visits", "OLDEST DUE", "account", "  node-2"]);
+    assert_has(
+        &status,
+        &["HIT RATIO", "events", "LONGEST QUEUES", "shop-visits", "OLDEST DUE", "shop-account", "  node-2"],
+    );
     assert_lacks(&status, &["keys", "LAST HOUR"]);
     let mut browser = Browser::open(&format!("http://127.0.0.1:{}/-/", shop.ports[1])).await;
-    let page = browser.until_shown(&["class=\"no-keys\"", "<b>events</b>", "<b>card</b>", "● ok", "by-node"]).await;
+    let page =
+        browser.until_shown(&["class=\"no-keys\"", "<b>events</b>", "<b>shop-card</b>", "● ok", "by-node"]).await;
     assert_has(&page, &[">members</text>"]);
 
     prometheus.until_scraped(3).await;
@@ -129,7 +133,7 @@ async fn the_tools_show_the_cause_of_each_fault_and_its_ids_only_to_the_admin() 
 
     let page = browser.until_shown(&["has been blocked for", "is overloaded", "● failing", "has failed"]).await;
     assert_lacks(&page, &PRIVATE);
-    assert_has(&shop.anyone(&["doctor"]).await, &["an actor of the type card", "the admin token shows more"]);
+    assert_has(&shop.anyone(&["doctor"]).await, &["an actor of the type shop-card", "the admin token shows more"]);
     for path in ["/-/status?check=true", "/-/app", "/-/metrics"] {
         let text = get(shop.ports[0], path).await.unwrap().text();
         assert_lacks(&text, &PRIVATE);
@@ -151,32 +155,41 @@ async fn the_tools_show_the_cause_of_each_fault_and_its_ids_only_to_the_admin() 
     for alert in ALERTS.into_iter().chain(["DatadActorStateLost"]) {
         prometheus.until_alert(alert, false).await;
     }
-    let is_credited = async || shop.admin(&["actors", "account", "11"]).await.contains("\"balance\": 10");
+    let is_credited = async || shop.admin(&["actors", "shop-account", "11"]).await.contains("\"balance\": 10");
     eventually("the charge that has hung is credited", is_credited).await;
-    assert!(shop.admin(&["actors", "account"]).await.lines().any(|id| id == "11"));
+    assert!(shop.admin(&["actors", "shop-account"]).await.lines().any(|id| id == "11"));
     eventually("only the lost state remains", async || shop.admin(&["doctor"]).await.contains("1 problem found")).await;
 }
 
 async fn inspect_and_discard(shop: &Shop) {
-    assert_has(&shop.admin(&["actors", "card", "11"]).await, &["running for", "account 11"]);
-    assert_has(&shop.admin(&["actors", "account", "-5"]).await, &["never saved"]);
-    assert_has(&shop.admin(&["actors", "cart"]).await, &["No such actor type", "account, card, seat, visits"]);
-    assert_has(&shop.admin(&["actors", "visits", "--pending"]).await, &["not durable"]);
-    assert!(shop.admin(&["actors", "card", "--pending", "--json"]).await.lines().count() > 200);
+    assert_has(&shop.admin(&["actors", "shop-card", "11"]).await, &["running for", "shop-account 11"]);
+    assert_has(&shop.admin(&["actors", "shop-account", "-5"]).await, &["never saved"]);
+    assert_has(
+        &shop.admin(&["actors", "cart"]).await,
+        &["No such actor type", "shop-account, shop-card, shop-seat, shop-visits"],
+    );
+    assert_has(&shop.admin(&["actors", "shop-visits", "--pending"]).await, &["not durable"]);
+    assert!(shop.admin(&["actors", "shop-card", "--pending", "--json"]).await.lines().count() > 200);
 
     let pending: Value =
-        serde_json::from_str(&shop.admin(&["actors", "card", "13", "--pending", "--json"]).await).unwrap();
-    assert_eq!(pending["request"], 10);
+        serde_json::from_str(&shop.admin(&["actors", "shop-card", "13", "--pending", "--json"]).await).unwrap();
+    assert_eq!(pending["request"], serde_json::json!({"charge": {"amount": 10}}));
     let message = pending["message"].as_str().unwrap();
-    for arguments in [&["card"][..], &["card", "13"], &["card", "--pending"], &["card", "13", "--discard", message]] {
+    for arguments in [
+        &["shop-card"][..],
+        &["shop-card", "13"],
+        &["shop-card", "--pending"],
+        &["shop-card", "13", "--discard", message],
+    ] {
         assert_has(&shop.anyone(&[&["actors"], arguments].concat()).await, &["requires a token"]);
     }
-    let bad_cursor = Request::get("/-/actors/card?after=x").header("authorization", format!("Bearer {}", shop.token()));
+    let bad_cursor =
+        Request::get("/-/actors/shop-card?after=x").header("authorization", format!("Bearer {}", shop.token()));
     assert_eq!(send(shop.ports[0], bad_cursor.body(Empty::<Bytes>::new()).unwrap()).await.unwrap().status, 400);
 
-    assert_has(&shop.admin(&["actors", "card", "13", "--discard", message]).await, &["discarded"]);
-    assert_has(&shop.admin(&["actors", "card", "13", "--discard", message]).await, &["No such message"]);
-    assert_has(&shop.admin(&["actors", "card", "13"]).await, &["no pending messages"]);
-    assert_has(&shop.anyone(&["actors", "card", "13", "--discard-all"]).await, &["requires a token"]);
-    assert_has(&shop.admin(&["actors", "card", "13", "--discard-all"]).await, &["discarded: 0"]);
+    assert_has(&shop.admin(&["actors", "shop-card", "13", "--discard", message]).await, &["discarded"]);
+    assert_has(&shop.admin(&["actors", "shop-card", "13", "--discard", message]).await, &["No such message"]);
+    assert_has(&shop.admin(&["actors", "shop-card", "13"]).await, &["no pending messages"]);
+    assert_has(&shop.anyone(&["actors", "shop-card", "13", "--discard-all"]).await, &["requires a token"]);
+    assert_has(&shop.admin(&["actors", "shop-card", "13", "--discard-all"]).await, &["discarded: 0"]);
 }

@@ -51,7 +51,7 @@ build_fast_simulator() {
 build_planted_simulator() {
   local stamp=target/datad-sim-planted.source
   local source
-  source=$(list_files .cargo Cargo.lock Cargo.toml build.rs sim src ':!*.md' | identify_files)
+  source=$(list_files .cargo Cargo.lock Cargo.toml build.rs macros sim src ':!*.md' | identify_files)
   grep -qsx "$source" "$stamp" && return
   sim/bugs/run build
   echo "$source" >"$stamp"
@@ -73,6 +73,9 @@ build_release() { # build_release COMMIT
   # Today's manifests share all dependencies with the tests. Another version keeps the rest apart.
   version=$(sed -nE 's/^version = "([0-9]+\.[0-9]+)\..*/\1.997/p' target/earlier/Cargo.toml)
   git archive HEAD benches build.rs examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
+  # A release that has the attributes keeps its own.
+  git archive HEAD macros | tar -x --touch --skip-old-files -C target/earlier
+  sed -i '/^datad-gossip-macros = /s/, version = "[^"]*"//' target/earlier/Cargo.toml
   rm -rf target/earlier/.cargo
   sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
   # An example enables the same features of dependencies as the tests do.

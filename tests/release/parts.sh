@@ -150,7 +150,7 @@ old-upgrades() {
 # built as others build them: without the flag that only the simulator needs.
 installs() {
   # The result is recorded for the working tree, but both are made from the last commit.
-  if git status --porcelain -- Cargo.lock Cargo.toml README.md build.rs sim/Cargo.toml sim/src src | grep .; then
+  if git status --porcelain -- Cargo.lock Cargo.toml README.md build.rs macros sim/Cargo.toml sim/src src | grep .; then
     echo "commit these changes first: only the last commit can be installed" >&2
     return 1
   fi
@@ -189,7 +189,7 @@ kubernetes() {
 seeds() {
   build_simulator
   sweeps 1..101 1..13
-  ignored_tests 'test(tickets::money_and_seats_are_conserved_in_300_seeds)'
+  ignored_tests 'test(tickets::money_and_seats_are_conserved_in_300_seeds) | test(methods::refusals_and_upgrades_hold_in_100_seeds)'
 }
 
 # Thousands of seeds, and hundreds of histories.

@@ -20,7 +20,7 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 34] = [
+const LIBRARY: [&str; 35] = [
     "syntax",
     "app/encoding",
     "key",
@@ -45,6 +45,7 @@ const LIBRARY: [&str; 34] = [
     "app/durable_actors",
     "app/cache",
     "app/inspect",
+    "app/methods",
     "app/mod",
     "actors",
     "etcd",

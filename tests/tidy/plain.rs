@@ -38,7 +38,7 @@ fn dense_lines(text: &str) -> Vec<usize> {
 #[test]
 fn each_binding_and_effect_is_a_statement() {
     let mut found = Vec::new();
-    for folder in ["src", "sim/src"] {
+    for folder in ["src", "macros/src", "sim/src"] {
         for (name, text) in crate::sources(folder) {
             found.extend(dense_lines(&text).iter().map(|line| format!("{folder}/{name}:{line}")));
         }

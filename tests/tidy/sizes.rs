@@ -54,7 +54,7 @@ fn too_long(folder: &str, sources: &Sources) -> Vec<String> {
 
 #[test]
 fn functions_are_short_unless_a_reason_is_given() {
-    for folder in ["src", "sim/src"] {
+    for folder in ["src", "macros/src", "sim/src"] {
         assert_eq!(too_long(folder, &crate::sources(folder)), Vec::<String>::new());
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use datad_gossip::{durable_actors::MessageId, provider::async_trait};
 use datad_sim::{App, Faults, Service};
-use shop::{Account, AccountRequest, PaymentApi, Seat, SeatRequest, Shop};
+use shop::{Account, PaymentApi, Seat, Shop};
 
 const BROKEN_CARD: u64 = 99;
 
@@ -78,15 +78,15 @@ fn a_test_skips_to_a_timer_and_to_the_expiry_of_a_key() {
     let hour = Duration::from_secs(3_600);
     let app = idle_shop(72 * hour).finally(async move |client, env| {
         let began = SystemTime::now();
-        let seat = client.durable::<Seat>(&1);
+        let seat = Seat::at(&client, &1);
         for (hours, is_replayed) in [(0, true), (23, true), (2, false)] {
             env.skip_ahead(hours * hour);
             env.until_nothing_is_due().await;
-            assert_eq!(seat.ask_once("key", SeatRequest::Hold(1)).await.is_ok(), is_replayed);
+            assert_eq!(seat.hold(1).once("key").await.is_ok(), is_replayed);
         }
         env.skip_ahead(47 * hour);
         env.until_nothing_is_due().await;
-        assert_eq!(seat.ask(SeatRequest::Read).await, Ok(Seat::Free));
+        assert_eq!(seat.status().await, Ok(Seat::Free));
         assert!(began.elapsed().unwrap() > 72 * hour);
     });
     assert_eq!(app.run(1).violation, None);
@@ -95,9 +95,9 @@ fn a_test_skips_to_a_timer_and_to_the_expiry_of_a_key() {
 #[test]
 fn a_message_that_always_fails_is_named() {
     let app = idle_shop(Duration::ZERO).finally(async |client, env| {
-        client.durable::<Account>(&BROKEN_CARD).ask(AccountRequest::TopUp(1)).await.unwrap();
+        Account::at(&client, &BROKEN_CARD).top_up(1).await.unwrap();
         env.until_nothing_is_due().await;
     });
     let detail = app.run(1).violation.unwrap().detail;
-    assert!(detail.contains("card 99") && detail.contains("the API fails for this card"), "{detail}");
+    assert!(detail.contains("shop-card 99") && detail.contains("the API fails for this card"), "{detail}");
 }

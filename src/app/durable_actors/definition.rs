@@ -1,8 +1,8 @@
 //! The trait that an application implements for a durable actor, and what its handler and callers see.
 
 use std::{
-    any::type_name,
     fmt,
+    ops::Deref,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,7 +18,7 @@ use super::{
     record::{OldState, encode_message},
 };
 use crate::{
-    app::key_actors::{Payload, Protocol},
+    app::key_actors::{ActorContext, Payload, Protocol},
     client::Client,
     core::services::change::MessageId,
     key::Key,
@@ -26,7 +26,8 @@ use crate::{
 
 /// The state of an actor that survives crashes. A new one starts as its `Default`. Encoded, it has at most 16 MiB.
 ///
-/// Register it with [`NodeBuilder::durable`](crate::NodeBuilder::durable), and call it through [`Client::durable`].
+/// Register it with [`NodeBuilder::durable`](crate::NodeBuilder::durable), and call it through [`Client::durable`]. The attribute
+/// [`durable`](crate::durable) implements this trait from the type's methods.
 pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The type's name on all nodes and in the store: letters, digits, `.`, `-` and `_`. Other actors and messages need other names.
     const NAME: &'static str;
@@ -54,7 +55,7 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     type Id: Serialize + ?Sized;
     /// At most 256 KiB when encoded.
     type Request: Serialize + DeserializeOwned + Send + 'static;
-    /// At most 4 MiB when encoded.
+    /// At most 4 MiB when encoded. If it is a `Result`, a call that replies with `Err` is saved too, unless it uses [`Context::refuse`].
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
     /// Handles one call at a time. An error, a panic or a [timeout](Durable::HANDLER_TIMEOUT) undoes this call's changes of `self`,
@@ -81,12 +82,10 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
 
 /// The surroundings of one call to a [`Durable`] actor.
 pub struct Context {
-    client: Client,
-    key: Key,
-    resources: Arc<http::Extensions>,
+    actor: ActorContext,
     message: Option<Arc<MessageRun>>,
     outbox: Mutex<Outbox>,
-    pub(super) has_other_effects: AtomicBool,
+    is_refused: AtomicBool,
     pub(super) is_deleted: AtomicBool,
 }
 
@@ -99,12 +98,10 @@ impl Context {
         message: Option<Arc<MessageRun>>,
     ) -> Self {
         Self {
-            client,
-            key,
-            resources,
+            actor: ActorContext::new(client, key, resources),
             message,
             outbox: Mutex::new(outbox),
-            has_other_effects: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             is_deleted: AtomicBool::new(false),
         }
     }
@@ -114,15 +111,14 @@ impl Context {
     /// # Errors
     /// `Id` is another type than [`Durable::Id`].
     pub fn id<Id: DeserializeOwned>(&self) -> anyhow::Result<Id> {
-        Ok(serde_json::from_str(&self.key.unescape())?)
+        self.actor.id()
     }
 
     /// Returns the client of the actor's node, for calls to other actors and caches. Its calls to actors and providers first wait for
     /// [`Context::saved`], and fail if that does. So do those of its clones.
     #[must_use]
     pub fn client(&self) -> &Client {
-        self.has_other_effects.store(true, Relaxed);
-        &self.client
+        self.actor.client()
     }
 
     /// Waits until the changes of earlier calls are saved. Await this before you pass on any of the state, such as to an HTTP API. The
@@ -139,8 +135,7 @@ impl Context {
     /// # Errors
     /// The node has none.
     pub fn resource<T: Send + Sync + 'static>(&self) -> anyhow::Result<&T> {
-        let missing = || anyhow::anyhow!("this node has no {}; give one to NodeBuilder::resource", type_name::<T>());
-        self.resources.get::<Arc<T>>().map(Arc::as_ref).ok_or_else(missing)
+        self.actor.resource()
     }
 
     /// Sends `request` to the actor `to`, if this call is saved. It takes effect once, and after this actor's earlier messages to `to`.
@@ -204,8 +199,29 @@ impl Context {
         self.outbox().cancel_all_timers();
     }
 
+    /// Makes the reply of [`Durable::handle`] a refusal. The caller gets that reply, and an idempotency key records it. The call's
+    /// changes of the state, its messages, its timers and its deletion are dropped, also those that follow.
+    ///
+    /// A message or a timer has no caller, so it fails instead and is retried. A method of a [`durable`](crate::durable) block does
+    /// not call this, but returns the `Err` of a `Result<T, E>`.
+    pub fn refuse(&self) {
+        self.is_refused.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        self.is_refused.load(Relaxed)
+    }
+
     pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
         self.outbox.lock().expect("no panic under this lock")
+    }
+}
+
+impl Deref for Context {
+    type Target = ActorContext;
+
+    fn deref(&self) -> &ActorContext {
+        &self.actor
     }
 }
 
@@ -248,7 +264,7 @@ pub(super) fn protocol<D: Durable>() -> &'static Protocol {
     &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, D::VERSION) }
 }
 
-pub(super) fn key_of(id: &(impl Serialize + ?Sized)) -> Result<Key, String> {
+pub(crate) fn key_of(id: &(impl Serialize + ?Sized)) -> Result<Key, String> {
     let key = || anyhow::Ok(Key::escape(serde_json::to_string(id)?)?);
     key().map_err(|error| format!("the id cannot be used: {error}"))
 }

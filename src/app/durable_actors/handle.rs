@@ -46,9 +46,7 @@ impl<D: Durable> DurableHandle<D> {
     /// # Errors
     /// See [`DurableError`]. After `NotApplied` or `Unknown`, repeat the call with the same key, which has 1 to 512 bytes.
     pub async fn ask_once(&self, key: impl AsRef<str>, request: D::Request) -> Result<D::Reply, DurableError> {
-        let key = key.as_ref();
-        check_name("an idempotency key", key).map_err(DurableError::NotApplied)?;
-        self.call(Some(key), request).await
+        self.call(Some(key.as_ref()), request).await
     }
 
     /// Lists up to 100 messages and timers that wait for this actor. Start with `None`, and continue with [`Page::next`].
@@ -81,7 +79,14 @@ impl<D: Durable> DurableHandle<D> {
         actors.discard_all_at(key).await
     }
 
-    async fn call(&self, idempotency_key: Option<&str>, request: D::Request) -> Result<D::Reply, DurableError> {
+    pub(crate) async fn call(
+        &self,
+        idempotency_key: Option<&str>,
+        request: D::Request,
+    ) -> Result<D::Reply, DurableError> {
+        if let Some(key) = idempotency_key {
+            check_name("an idempotency key", key).map_err(DurableError::NotApplied)?;
+        }
         let key = self.key.as_ref().map_err(|reason| DurableError::NotApplied(reason.clone()))?;
         let route = Route {
             protocol: protocol::<D>(),

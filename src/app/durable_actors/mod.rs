@@ -55,9 +55,9 @@ pub use deadpool_postgres;
 
 #[cfg(feature = "postgres")]
 pub use self::postgres::PostgresStore;
-pub(crate) use self::service::DurableType;
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::SqliteStore;
+pub(crate) use self::{definition::key_of, service::DurableType};
 pub use self::{
     definition::{Context, Durable, DurableError},
     handle::DurableHandle,

@@ -51,6 +51,14 @@ impl Cause {
         change.outcomes.insert(key.clone(), NewOutcome { retention_ms: *retention_ms, record });
     }
 
+    fn record_reply(&self, behavior: &dyn Behavior, reply: &Payload, change: &mut Change) -> Result<(), String> {
+        if matches!(self, Self::Once { .. }) {
+            let encoded = behavior.encode_reply(reply).map_err(|error| format!("the reply {error}"))?;
+            self.record(Ok(encoded), change);
+        }
+        Ok(())
+    }
+
     pub(super) fn message(&self) -> Option<(&Arc<MessageRun>, &RowRead)> {
         let Self::Message { run, read } = self else { return None };
         Some((run, read))
@@ -58,7 +66,7 @@ impl Cause {
 }
 
 pub(super) struct State {
-    /// `None` from the start of a handler until its success, so that a failure or a cancellation undoes its changes.
+    /// `None` from the start of a handler until its success, so that a failure, a refusal or a cancellation undoes its changes.
     value: Option<Payload>,
     snapshot: Snapshot,
     /// The value's memory, and the size of its encoding when that was estimated.
@@ -85,15 +93,15 @@ impl State {
         };
         let handled = behavior.handle(&mut value, request, context).await;
         let reply = handled.inspect_err(|error| context.outbox().remember_causes(error))?;
+        if context.is_refused() {
+            return refusal(behavior, reply, cause);
+        }
         let rows = context.outbox().finish();
         let mut change = rows.await.inspect_err(|error| context.outbox().remember(error))?;
         if let Some((run, RowRead { rows: RowSet::Queue(queue), .. })) = cause.message() {
             change.consumed.insert(queue.clone(), vec![run.id]);
         }
-        if matches!(cause, Cause::Once { .. }) {
-            let encoded = behavior.encode_reply(&reply).map_err(|error| format!("the reply {error}"))?;
-            cause.record(Ok(encoded), &mut change);
-        }
+        cause.record_reply(behavior, &reply, &mut change)?;
         if context.is_deleted.load(Relaxed) {
             *self = Self::load(behavior, None)?;
             change.state = StateChange::Delete;
@@ -118,4 +126,18 @@ impl State {
         // The encoding's buffer has grown by doubling.
         (decoded_bytes + length + length / 2) as u64
     }
+}
+
+/// Ends a refused call, of which only the outcome for its idempotency key is saved. A message fails, because nobody gets its reply.
+fn refusal(behavior: &dyn Behavior, reply: Payload, cause: &Cause) -> Result<(Payload, Change), BoxError> {
+    if cause.message().is_some() {
+        let encoded = behavior.encode_reply(&reply).unwrap_or_default();
+        let shown = str::from_utf8(&encoded).unwrap_or("a reply in CBOR");
+        return Err(
+            format!("the handler has refused with {shown:.500}, but a message or a timer cannot be refused").into()
+        );
+    }
+    let mut change = Change::default();
+    cause.record_reply(behavior, &reply, &mut change)?;
+    Ok((reply, change))
 }

@@ -279,7 +279,7 @@ impl Actors {
         format!("actor/{}", self.name)
     }
 
-    fn durable(&self) -> DurableActors {
+    pub(crate) fn durable(&self) -> DurableActors {
         DurableActors::named(self.client.clone(), self.name.clone())
     }
 

@@ -1,13 +1,15 @@
 //! The trait that an application implements for its key actors.
 
-use std::{panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use ractor::{Actor, RpcReplyPort};
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::context::ActorContext;
 use crate::{client::Client, key::Key};
 
-/// A [ractor] actor with one instance per key in the cluster, such as a session or a quota.
+/// A [ractor] actor with one instance per key in the cluster, such as a session or a quota. Most actors are shorter with the attribute
+/// [`actor`](crate::actor). This trait is for those that need ractor's own messages, deferred replies, hooks or a fence.
 ///
 /// Register it with [`NodeBuilder::actor`](crate::NodeBuilder::actor) and call it through
 /// [`Client::actor`]. One of the nodes that have the type starts the instance on the first request, and stops it after
@@ -73,9 +75,21 @@ pub struct Activation<M> {
 }
 
 impl<M> Activation<M> {
-    pub(super) fn new(key: Key, fence: u64, memory: Option<(M, u16)>, client: Client) -> Self {
+    pub(super) fn new(
+        key: Key,
+        fence: u64,
+        memory: Option<(M, u16)>,
+        client: Client,
+        resources: Arc<http::Extensions>,
+    ) -> Self {
         let (memory, memory_version) = memory.unzip();
-        Self { key, fence, memory, memory_version, host: HostClient(AssertUnwindSafe(client)) }
+        Self {
+            key,
+            fence,
+            memory,
+            memory_version,
+            host: HostClient(AssertUnwindSafe(client), AssertUnwindSafe(resources)),
+        }
     }
 
     pub(super) fn map<T>(self, convert: fn(M) -> T) -> Activation<T> {
@@ -88,15 +102,19 @@ impl<M> Activation<M> {
     pub fn client(&self) -> Client {
         self.host.0.0.clone()
     }
+
+    pub(crate) fn context(&self) -> ActorContext {
+        ActorContext::new(self.client(), self.key.clone(), self.host.1.0.clone())
+    }
 }
 
-/// Gives a client the traits that [`Activation`] promises. Comparisons ignore it.
+/// Gives a client and its node's resources the traits that [`Activation`] promises. Comparisons ignore it.
 #[derive(Debug)]
-struct HostClient(AssertUnwindSafe<Client>);
+struct HostClient(AssertUnwindSafe<Client>, AssertUnwindSafe<Arc<http::Extensions>>);
 
 impl Clone for HostClient {
     fn clone(&self) -> Self {
-        Self(AssertUnwindSafe(self.0.0.clone()))
+        Self(AssertUnwindSafe(self.0.0.clone()), AssertUnwindSafe(self.1.0.clone()))
     }
 }
 

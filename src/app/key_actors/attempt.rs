@@ -8,7 +8,7 @@ use http::HeaderValue;
 use tokio::sync::Notify;
 
 use super::{
-    messages::{CallId, Outcome, TOO_MANY_CALLS, Withdraw},
+    messages::{CallId, Outcome, TOO_MANY_CALLS, TOO_MANY_INSTANCES, Withdraw},
     protocol::Protocol,
 };
 use crate::{
@@ -148,7 +148,8 @@ pub(crate) fn group(protocol: &Protocol, client: &Client) -> Arc<Group> {
 }
 
 fn of_host(error: MessageError) -> Unanswered {
-    let is_refusal = matches!(&error, MessageError::Handler { reason, .. } if reason.starts_with(TOO_MANY_CALLS));
+    let is_limit = |reason: &str| reason.starts_with(TOO_MANY_CALLS) || reason.starts_with(TOO_MANY_INSTANCES);
+    let is_refusal = matches!(&error, MessageError::Handler { reason, .. } if is_limit(reason));
     Unanswered { error, may_have_acted: !is_refusal }
 }
 

@@ -16,7 +16,7 @@ use super::{
     actor::Activation,
     host::{Entry, Host, SUPERSEDED},
     instance::Instance,
-    messages::{Claim, Offer, Release},
+    messages::{Claim, Offer, Release, TOO_MANY_INSTANCES},
     payload::Payload,
 };
 use crate::{
@@ -220,6 +220,8 @@ impl Driver {
 
     /// Runs an instance until it has stopped.
     async fn activate(&self, grant: Grant) {
+        let limit = if grant.predecessor.is_some() { usize::MAX } else { self.host.policy.instances_max };
+        let Some(_counted) = self.host.instances.add_below(limit) else { return self.refuse_new(grant) };
         let overdue = async {
             self.must_stop().await;
             tokio::time::sleep(self.host.home.handoff_timeout).await;
@@ -250,6 +252,21 @@ impl Driver {
         self.host.discard(&self.key, superseded, SUPERSEDED);
     }
 
+    /// Turns away the callers of a new actor, because the node has reached the limit of its type.
+    fn refuse_new(&self, grant: Grant) {
+        let limit = self.host.policy.instances_max;
+        let error =
+            format!("{TOO_MANY_INSTANCES}; the limit is {limit}. Add nodes, lower IDLE, or raise INSTANCES_MAX");
+        if let Some(times) = self.host.limit_warning.admit(self.shared().context.uptime()) {
+            warn!(actor = self.name(), key = %self.key, error, times, "an actor did not start");
+        }
+        self.host.meter.record_start(&self.key, Some(&error));
+        self.entry(|entry| {
+            entry.answer_callers(&Err(error));
+            entry.slot.start_failed(grant)
+        });
+    }
+
     /// Starts the instance. For a blank instance, it also returns the state with which that counts as unchanged.
     async fn start_with_baseline(&self, grant: &Grant) -> Result<(Started, Option<Bytes>), BoxError> {
         let mut blank =
@@ -277,7 +294,9 @@ impl Driver {
                 Err(error) => self.host.report_loss(&self.key, &format!("it comes from version {version}: {error}")),
             }
         }
-        let activation = Activation::new(self.key.clone(), grant.fence, memory, Client::new(self.shared().clone()));
+        let client = Client::new(self.shared().clone());
+        let activation =
+            Activation::new(self.key.clone(), grant.fence, memory, client, self.host.home.resources.clone());
         let activity = self.entry(|entry| entry.activity.clone());
         Instance::start(&self.host.home, self.host.behavior.clone(), activation, activity).await
     }

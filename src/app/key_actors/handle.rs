@@ -27,6 +27,17 @@ impl Client {
     pub fn actor<A: KeyActor>(&self, key: &Key) -> KeyActorHandle<A> {
         KeyActorHandle { client: self.clone(), key: key.clone(), actor: PhantomData }
     }
+
+    pub(crate) async fn ask_actor<A: KeyActor>(&self, key: &Key, request: A::Request) -> Result<A::Reply, Unanswered> {
+        let route = Route {
+            protocol: Protocol::of::<A>(),
+            client: self,
+            key,
+            idempotency_key: None,
+            classify: |_| ReplyKind::Final,
+        };
+        route.ask(Payload::new(request)).await.map(Payload::downcast)
+    }
 }
 
 impl<A: KeyActor> KeyActorHandle<A> {
@@ -42,14 +53,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
     /// [`MessageError::may_have_run`] says whether it is safe to send the request again.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
-        let route = Route {
-            protocol: Protocol::of::<A>(),
-            client: &self.client,
-            key: &self.key,
-            idempotency_key: None,
-            classify: |_| ReplyKind::Final,
-        };
-        route.ask(Payload::new(request)).await.map(Payload::downcast).map_err(Unanswered::into_error)
+        self.client.ask_actor::<A>(&self.key, request).await.map_err(Unanswered::into_error)
     }
 
     /// Returns the actor's key.

@@ -14,7 +14,14 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{behavior::Behavior, instance::Instance, intake::Intake, protocol::Protocol, surrendered::Surrendered};
+use super::{
+    behavior::Behavior,
+    instance::Instance,
+    intake::Intake,
+    policy::{InstanceCount, Policy},
+    protocol::Protocol,
+    surrendered::Surrendered,
+};
 use crate::{
     app::services::{
         CurrentGroup, Home,
@@ -26,6 +33,7 @@ use crate::{
         handoff::{Handoff, Place, Slot, Vote},
     },
     key::{Key, NodeName},
+    util::log_throttle::LogThrottle,
 };
 
 pub(super) const SUPERSEDED: &str = "another instance with a higher fence has replaced it";
@@ -42,6 +50,9 @@ pub(super) struct Host {
     pub(super) home: Home,
     pub(super) protocol: &'static Protocol,
     pub(super) behavior: Arc<dyn Behavior>,
+    pub(super) policy: Policy,
+    pub(super) instances: InstanceCount,
+    pub(super) limit_warning: LogThrottle,
     pub(super) intake: Arc<Intake>,
     pub(super) meter: Arc<Meter>,
     /// Whether the actors hand over any state.
@@ -100,7 +111,7 @@ impl Entry {
 }
 
 impl Host {
-    pub(super) fn new(home: Home, behavior: Arc<dyn Behavior>, drive: Drive) -> Self {
+    pub(super) fn new(home: Home, behavior: Arc<dyn Behavior>, policy: Policy, drive: Drive) -> Self {
         let config = &home.shared.context.config;
         // A claim is repeated within the time to settle.
         let grace = home.grace_period.min((config.request_patience / 2).saturating_sub(config.profile.settle()));
@@ -121,6 +132,9 @@ impl Host {
             protocol,
             has_state: behavior.hand_over().is_some(),
             behavior,
+            policy,
+            instances: InstanceCount::default(),
+            limit_warning: LogThrottle::default(),
             drive,
             claims: Semaphore::new(CONCURRENT_MOVES),
             offers: Semaphore::new(CONCURRENT_MOVES),

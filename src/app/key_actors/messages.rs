@@ -17,6 +17,9 @@ use crate::{
 /// The start of the error for a call that a host refuses, because too many wait.
 pub(crate) const TOO_MANY_CALLS: &str = "too many calls wait for this node's actors";
 
+/// The start of the error for a call to a new actor, if its host has reached the limit of the type.
+pub(super) const TOO_MANY_INSTANCES: &str = "this node runs too many actors of the type to start another";
+
 /// The most keys in the reply to [`ListKeys`].
 pub(crate) const KEYS_LISTED: usize = 1_000;
 

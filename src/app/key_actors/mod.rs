@@ -13,6 +13,7 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `actor`, `handle` | the public trait and its handle |
+//! | `context`, `policy` | what actors that are written as methods need beside that |
 //! | `protocol`, `behavior`, `payload` | hide the actor's types from callers and hosts |
 //! | `observed` | records what the application's actor does |
 //! | `messages` | the messages to an instance's host |
@@ -35,6 +36,7 @@ mod absence;
 mod actor;
 mod attempt;
 mod behavior;
+mod context;
 mod driver;
 mod handle;
 mod host;
@@ -46,6 +48,7 @@ mod messages;
 mod mover;
 mod observed;
 mod payload;
+mod policy;
 mod protocol;
 mod report;
 mod route;
@@ -55,6 +58,7 @@ mod witness;
 
 pub use self::{
     actor::{Activation, KeyActor},
+    context::ActorContext,
     handle::KeyActorHandle,
 };
 pub(crate) use self::{
@@ -62,6 +66,7 @@ pub(crate) use self::{
     intake::{Admission, Intake, Outcomes, Wishes, only},
     messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Offer, Order, Outcome, Release, Terms, Withdraw},
     payload::Payload,
+    policy::Policy,
     protocol::Protocol,
     route::{ReplyKind, Route},
     service::ActorType,

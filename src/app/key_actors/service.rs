@@ -15,6 +15,7 @@ use super::{
     intake::{Admission, Outcomes, Wishes, only},
     messages::{Claim, Offer, Order, Outcome, Release, Withdraw},
     payload::Payload,
+    policy::Policy,
 };
 use crate::{
     app::services::{
@@ -34,12 +35,17 @@ use crate::{
 /// An actor type before its node starts.
 pub(crate) struct ActorType {
     behavior: Arc<dyn Behavior>,
+    policy: Policy,
     link: Link<Host>,
 }
 
 impl ActorType {
     pub(crate) fn new<A: KeyActor>(make: impl Fn() -> A + Send + Sync + 'static) -> Self {
-        Self { behavior: Arc::new(make), link: Link::default() }
+        Self { behavior: Arc::new(make), policy: Policy::PLAIN, link: Link::default() }
+    }
+
+    pub(crate) fn with_policy(self, policy: Policy) -> Self {
+        Self { policy, ..self }
     }
 }
 
@@ -72,7 +78,9 @@ impl Service for ActorType {
     }
 
     fn start(self: Box<Self>, home: Home) {
-        let host = Arc::new(Host::new(home, self.behavior, |host, key, changed| Driver::new(host, key, changed).run()));
+        let host = Arc::new(Host::new(home, self.behavior, self.policy, |host, key, changed| {
+            Driver::new(host, key, changed).run()
+        }));
         let _ = self.link.set(Arc::downgrade(&host));
         let context = &host.home.shared.context;
         context.services.add_reporter(host.protocol.service_id(), Arc::downgrade(&host));
@@ -102,14 +110,18 @@ impl Host {
     }
 
     async fn admit(self: Arc<Self>, key: Key, request: Payload, mut call: MeteredCall, span: Span) -> Admission {
+        let policy = self.policy;
         match self.deliver(&key, request, &mut call, span).await {
             Ok(Some(delivery)) => {
                 call.dequeue();
                 let handled = delivery.handled().boxed();
-                Admission::Taken { handled, outcome: delivery.outcome().map(|outcome| count(call, outcome)).boxed() }
+                Admission::Taken {
+                    handled,
+                    outcome: delivery.outcome().map(move |outcome| count(call, policy, outcome)).boxed(),
+                }
             }
-            Ok(None) => Admission::Refused(count(call, Ok(Outcome::Elsewhere))),
-            Err(error) => Admission::Refused(count(call, Err(error.into()))),
+            Ok(None) => Admission::Refused(count(call, policy, Ok(Outcome::Elsewhere))),
+            Err(error) => Admission::Refused(count(call, policy, Err(error.into()))),
         }
     }
 
@@ -194,9 +206,9 @@ impl Host {
 }
 
 /// Ends `call` with its outcome, and returns that.
-fn count(call: MeteredCall, outcome: Result<Outcome, BoxError>) -> Result<Outcome, BoxError> {
+fn count(call: MeteredCall, policy: Policy, outcome: Result<Outcome, BoxError>) -> Result<Outcome, BoxError> {
     match &outcome {
-        Ok(Outcome::Reply(_)) => call.end(None),
+        Ok(Outcome::Reply(reply)) => call.end((policy.error_in)(reply)),
         Ok(_) => call.skip(),
         Err(error) => call.end(Some(&error.to_string())),
     }

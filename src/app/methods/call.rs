@@ -1,0 +1,101 @@
+//! The call of one method.
+
+use std::{
+    convert::Infallible,
+    fmt,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use futures::future::BoxFuture;
+
+use super::{
+    error::CallError,
+    reply::{Refusal, Reply},
+};
+use crate::app::durable_actors::DurableHandle;
+
+/// The handle of either kind of actor.
+pub trait Callee: Clone + Send + 'static {
+    /// An enum with the arguments of each method.
+    type Request: Send + 'static;
+    /// An enum with the reply of each method.
+    type Value;
+
+    /// Sends `request`. Only a durable actor gets an idempotency key.
+    fn send(self, request: Self::Request, idempotency_key: Option<String>) -> PendingReply<Self::Value>;
+}
+
+pub(super) type PendingReply<V> = BoxFuture<'static, Result<Reply<V>, CallError>>;
+
+/// The call of a method that replies with `T`, or refuses with `E`. It is sent when it is awaited, and borrows nothing.
+///
+/// If it is dropped after that, its outcome is unknown.
+#[must_use = "a call is sent only when it is awaited"]
+pub struct Call<Handle: Callee, T, E = Infallible> {
+    unsent: Option<(Handle, Handle::Request)>,
+    idempotency_key: Option<String>,
+    pending: Option<PendingReply<Handle::Value>>,
+    decode_refusal: fn(&Refusal) -> Result<E, String>,
+    /// Returns `None` for the reply of another method.
+    unwrap_value: fn(Handle::Value) -> Option<T>,
+}
+
+/// Prepares a call.
+pub fn call<Handle: Callee, T, E>(
+    handle: &Handle,
+    request: Handle::Request,
+    decode_refusal: fn(&Refusal) -> Result<E, String>,
+    unwrap_value: fn(Handle::Value) -> Option<T>,
+) -> Call<Handle, T, E> {
+    Call { unsent: Some((handle.clone(), request)), idempotency_key: None, pending: None, decode_refusal, unwrap_value }
+}
+
+impl<D, T, E> Call<DurableHandle<D>, T, E>
+where
+    DurableHandle<D>: Callee,
+{
+    /// Gives the call an idempotency key of 1 to 512 bytes. All calls to this actor with that key have one effect and one outcome,
+    /// which may be a refusal. See [`DurableHandle::ask_once`].
+    ///
+    /// # Panics
+    /// The call has been polled.
+    pub fn once(mut self, key: impl AsRef<str>) -> Self {
+        assert!(self.unsent.is_some(), "a call gets its idempotency key before it is sent");
+        self.idempotency_key = Some(key.as_ref().to_owned());
+        self
+    }
+}
+
+impl<Handle: Callee, T, E> Future for Call<Handle, T, E> {
+    type Output = Result<T, CallError<E>>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let call = self.get_mut();
+        if let Some((handle, request)) = call.unsent.take() {
+            call.pending = Some(handle.send(request, call.idempotency_key.take()));
+        }
+        let pending = call.pending.as_mut().expect("it has just been sent");
+        Poll::Ready(match ready!(pending.as_mut().poll(cx)) {
+            Ok(Reply::Ok(value)) => (call.unwrap_value)(value).ok_or_else(|| of_another_method().widen()),
+            Ok(Reply::Refused(refusal)) => {
+                Err((call.decode_refusal)(&refusal).map_or_else(CallError::Handler, CallError::Refused))
+            }
+            Ok(Reply::Failed(error)) => Err(CallError::Handler(error)),
+            Err(error) => Err(error.widen()),
+        })
+    }
+}
+
+fn of_another_method() -> CallError {
+    CallError::Unknown("the reply belongs to another method; do two actor types have the same name?".to_owned())
+}
+
+/// Only the boxed future is pinned.
+impl<Handle: Callee, T, E> Unpin for Call<Handle, T, E> {}
+
+impl<Handle: Callee, T, E> fmt::Debug for Call<Handle, T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call").field("is_sent", &self.unsent.is_none()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,108 @@
+//! The methods of a durable actor: their refusals, and how they are called, sent and set as timers.
+
+use std::{fmt, time::Duration};
+
+use anyhow::{bail, ensure};
+
+use super::{
+    call::{Callee, PendingReply},
+    reply::Reply,
+};
+use crate::app::durable_actors::{Context, Durable, DurableHandle, SendError};
+
+/// A durable type whose methods can be messages and timers. The attribute [`durable`](crate::durable) implements it.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` has no `#[durable]` block, so its methods cannot be sent",
+    note = "an actor in memory gets no messages or timers; for an `impl Durable`, use `send` or `set_timer`"
+)]
+pub trait Receiver: Durable {
+    /// Has the type's methods. Each returns a `Result<(), SendError>`.
+    type Sender<'a>;
+
+    #[doc(hidden)]
+    fn sender(destination: Destination<'_, Self>) -> Self::Sender<'_>;
+}
+
+/// Where a method is sent.
+pub struct Destination<'a, D: Durable> {
+    context: &'a Context,
+    target: Target<'a, D::Id>,
+}
+
+enum Target<'a, Id: ?Sized> {
+    Actor(&'a Id),
+    Timer { name: &'a str, delay: Duration },
+}
+
+impl Context {
+    /// Sends a method to the actor `id`, as in `context.to::<Account>(&7).deposit(5)?`. See [`Context::send`] for the guarantees and
+    /// the errors. A method that can refuse cannot be sent.
+    #[must_use = "call one of the receiver's methods on it"]
+    pub fn to<'a, D: Receiver>(&'a self, id: &'a D::Id) -> D::Sender<'a> {
+        D::sender(Destination { context: self, target: Target::Actor(id) })
+    }
+
+    /// Sets a method of this actor as the timer `name`, as in `context.timer::<Self>("expire", delay).release()?`. See
+    /// [`Context::set_timer`] for the guarantees and the errors. A method that can refuse cannot be a timer.
+    #[must_use = "call one of the actor's methods on it"]
+    pub fn timer<'a, D: Receiver>(&'a self, name: &'a str, delay: Duration) -> D::Sender<'a> {
+        D::sender(Destination { context: self, target: Target::Timer { name, delay } })
+    }
+}
+
+impl<D: Durable> Destination<'_, D> {
+    /// Adds `request` to the running call.
+    ///
+    /// # Errors
+    /// See [`SendError`].
+    pub fn send(self, request: D::Request) -> Result<(), SendError> {
+        match self.target {
+            Target::Actor(id) => self.context.send::<D>(id, request),
+            Target::Timer { name, delay } => self.context.set_timer::<D>(name, delay, request),
+        }
+    }
+}
+
+impl<D: Durable> fmt::Debug for Destination<'_, D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Destination").field("actor", &D::NAME).finish_non_exhaustive()
+    }
+}
+
+impl<D: Durable<Reply = Reply<V>>, V: Send + 'static> Callee for DurableHandle<D> {
+    type Request = D::Request;
+    type Value = V;
+
+    fn send(self, request: D::Request, idempotency_key: Option<String>) -> PendingReply<V> {
+        Box::pin(async move { Ok(self.call(idempotency_key.as_deref(), request).await?) })
+    }
+}
+
+/// Has the call undone if `reply` is a refusal.
+///
+/// # Errors
+/// Nobody would learn of the refusal.
+pub fn settle<V>(reply: Reply<V>, context: &Context) -> anyhow::Result<Reply<V>> {
+    match &reply {
+        Reply::Refused(refusal) => refuse(refusal, context)?,
+        _ => check_not_refused(context)?,
+    }
+    Ok(reply)
+}
+
+fn refuse(refusal: &dyn fmt::Display, context: &Context) -> anyhow::Result<()> {
+    if context.message_id().is_some() {
+        bail!("the method has refused with {refusal}, but a message or a timer cannot be refused");
+    }
+    context.refuse();
+    Ok(())
+}
+
+/// The caller would take an undone call for a saved one.
+fn check_not_refused(context: &Context) -> anyhow::Result<()> {
+    ensure!(
+        !context.is_refused(),
+        "the method has called Context::refuse; return the `Err` of a `Result<T, E>` instead"
+    );
+    Ok(())
+}

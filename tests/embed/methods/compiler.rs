@@ -1,0 +1,84 @@
+//! What the compiler says about the programs in `tests/fixtures/methods`.
+//!
+//! They are checked against the library that this test was built with, because Cargo would build all dependencies again. That is their
+//! only dependency, and their manifest renames it.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+const MANIFEST: &str = r#"
+[package]
+name = "application"
+edition = "2024"
+[lib]
+path = "lib.rs"
+[dependencies]
+cluster = { package = "datad-gossip", version = "0" }
+[workspace]
+"#;
+
+/// Returns the latest build of this checkout's library that is not newer than this test.
+fn library() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let modified = |path: &Path| fs::metadata(path).unwrap().modified().unwrap();
+    let mut builds = Vec::new();
+    for entry in fs::read_dir(test.parent().unwrap()).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_str().unwrap();
+        let Some(hash) = name.strip_prefix("libdatad_gossip-").and_then(|rest| rest.strip_suffix(".rlib")) else {
+            continue;
+        };
+        // The release check builds earlier releases into the same folder.
+        let sources = fs::read_to_string(path.with_file_name(format!("datad_gossip-{hash}.d"))).unwrap_or_default();
+        let version = concat!("CARGO_PKG_VERSION=", env!("CARGO_PKG_VERSION"), "\n");
+        if sources.contains(version) && modified(&path) <= modified(&test) {
+            builds.push(path);
+        }
+    }
+    builds.into_iter().max_by_key(|path| modified(path)).expect("the library is beside its test")
+}
+
+/// Checks a program with clippy, and returns its warnings and errors, one on each line.
+fn diagnostics(source: &str) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("Cargo.toml"), MANIFEST).unwrap();
+    fs::write(folder.path().join("lib.rs"), source).unwrap();
+    let library = library();
+    let mut clippy = Command::new(Path::new(env!("CARGO")).with_file_name("clippy-driver"));
+    clippy.current_dir(&folder).env("CARGO_MANIFEST_DIR", folder.path()).env("CARGO", env!("CARGO"));
+    clippy.args(["lib.rs", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=short"]);
+    clippy.arg(format!("--extern=cluster={}", library.display()));
+    clippy.arg(format!("-Ldependency={}", library.parent().unwrap().display()));
+    let output = clippy.output().unwrap();
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() || text.contains("error"), "{}: {text}", output.status);
+    text
+}
+
+#[test]
+fn the_output_passes_strict_lints_with_a_renamed_dependency() {
+    assert_eq!(diagnostics(include_str!("../../fixtures/methods/strict.rs")), "");
+}
+
+/// A line that ends in `//~ TEXT` must get an error with that text, and no other line may get any.
+#[test]
+fn each_mistake_gets_a_clear_error_at_its_line() {
+    let source = include_str!("../../fixtures/methods/mistakes.rs");
+    let all = diagnostics(source);
+    let mut mistakes = 0;
+    for (number, line) in (1..).zip(source.lines()) {
+        let place = format!("lib.rs:{number}:");
+        let mut errors = all.lines().filter(|error| error.starts_with(&place) && error.contains(" error"));
+        match line.split_once("//~ ") {
+            Some((_, text)) => {
+                assert!(errors.any(|error| error.contains(text)), "line {number} lacks {text:?}:\n{all}");
+                mistakes += 1;
+            }
+            None => assert_eq!(errors.next(), None, "{all}"),
+        }
+    }
+    assert!(mistakes > 20, "{mistakes}");
+}
