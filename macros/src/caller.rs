@@ -115,8 +115,7 @@ fn call(block: &Block, method: &Method) -> TokenStream {
         #attributes
         #visibility fn #variant(&self, #parameters) -> #library::methods::Call<#inner, #reply, #refusal> {
             #support::call(&self.0, #request, #decode, |#value| match #value {
-                __Value::#variant(#value) => ::core::option::Option::Some(#value),
-                #[allow(unreachable_patterns)]
+                __Reply::#variant(#value) => ::core::option::Option::Some(#value),
                 _ => ::core::option::Option::None,
             })
         }

@@ -9,7 +9,7 @@ use syn::spanned::Spanned;
 use crate::{
     block::Block,
     generated_at, local,
-    method::{Argument, Method, Parameter, named},
+    method::{Argument, ERROR_NAME, Method, Parameter, named},
     options::Kind,
 };
 
@@ -22,6 +22,7 @@ pub(crate) fn generate(block: &Block) -> TokenStream {
     let requests = block.methods.iter().map(request_variant);
     let replies = block.methods.iter().map(reply_variant);
     let checks = block.methods.iter().map(|method| check_types(block, method));
+    let error = local("error");
     let implementation = match block.kind {
         Kind::InMemory => in_memory(block),
         Kind::Durable => durable(block),
@@ -37,7 +38,25 @@ pub(crate) fn generate(block: &Block) -> TokenStream {
         #[derive(#support::serde::Serialize, #support::serde::Deserialize)]
         #[serde(crate = #serde)]
         #[doc(hidden)]
-        pub enum __Value { #(#replies)* }
+        pub enum __Reply {
+            #(#replies)*
+            #[serde(rename = #ERROR_NAME)]
+            __Error(#support::MethodError),
+        }
+
+        impl #support::Reply for __Reply {
+            fn of_error(#error: #support::MethodError) -> Self {
+                Self::__Error(#error)
+            }
+
+            fn error(&self) -> ::core::option::Option<&#support::MethodError> {
+                match self {
+                    Self::__Error(#error) => ::core::option::Option::Some(#error),
+                    #[allow(unreachable_patterns)]
+                    _ => ::core::option::Option::None,
+                }
+            }
+        }
 
         #implementation
     }
@@ -113,16 +132,17 @@ fn durable(block: &Block) -> TokenStream {
     quote! {
         impl #library::Durable for #actor {
             #common
-            type Reply = #support::Reply<__Value>;
+            type Reply = __Reply;
 
             #[allow(unreachable_code)]
             async fn handle(
                 &mut self,
                 #request: __Request,
                 #context: &#library::durable_actors::Context,
-            ) -> #support::anyhow::Result<#support::Reply<__Value>> {
-                let #reply = #dispatch;
-                #support::settle(#reply, #context)
+            ) -> #support::anyhow::Result<__Reply> {
+                let #reply: __Reply = #dispatch;
+                #support::settle(#support::Reply::error(&#reply), #context)?;
+                ::core::result::Result::Ok(#reply)
             }
 
             #migrate
@@ -152,7 +172,7 @@ fn in_memory(block: &Block) -> TokenStream {
     quote! {
         impl #library::methods::InMemory for #actor {
             #common
-            type Value = __Value;
+            type Reply = __Reply;
             type Handoff = #handoff;
 
             #[allow(unreachable_code)]
@@ -160,7 +180,7 @@ fn in_memory(block: &Block) -> TokenStream {
                 &mut self,
                 #request: __Request,
                 #context: &#library::ActorContext,
-            ) -> #support::anyhow::Result<#support::Reply<__Value>> {
+            ) -> #support::anyhow::Result<__Reply> {
                 ::core::result::Result::Ok(#dispatch)
             }
 
@@ -230,11 +250,11 @@ fn dispatch_arm(block: &Block, method: &Method) -> TokenStream {
         returned = quote_spanned!(generated_at(whole.span())=> <#whole as #support::CanFail>::into_anyhow(#returned)?);
     }
     let reply = match &returns.refusal {
-        None => quote!(#support::Reply::Ok(__Value::#variant(#returned))),
+        None => quote!(__Reply::#variant(#returned)),
         Some(refusal) => {
             let reply = &returns.reply;
             quote_spanned! {generated_at(refusal.span())=>
-                #support::Reply::of::<#reply, #refusal>(#returned, __Value::#variant)?
+                #support::reply_of::<#reply, #refusal, _>(#returned, __Reply::#variant)?
             }
         }
     };

@@ -11,6 +11,8 @@ use syn::{
 use crate::returns::{Returns, last_segment, ungrouped};
 
 const STORED_AS: &str = "stored_as";
+/// The stored name of a reply that has no value. No method can have it.
+pub(crate) const ERROR_NAME: &str = "$error";
 
 /// A request. Its types do not mention `Self`, so they are valid outside the block.
 pub(crate) struct Method {
@@ -168,7 +170,7 @@ fn stored_name(attributes: &[Attribute]) -> syn::Result<Option<String>> {
         name = syn::parse2::<LitStr>(quote::ToTokens::to_token_stream(&pair.value)).ok();
     }
     match name.map(|name| name.value()) {
-        Some(name) if !name.is_empty() => Ok(Some(name)),
+        Some(name) if !name.is_empty() && name != ERROR_NAME => Ok(Some(name)),
         _ => Err(Error::new_spanned(attribute, "expected `#[stored_as = \"former_name\"]`")),
     }
 }

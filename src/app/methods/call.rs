@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 
 use super::{
     error::CallError,
-    reply::{Refusal, Reply},
+    reply::{MethodError, Refusal, Reply},
 };
 use crate::app::durable_actors::DurableHandle;
 
@@ -20,13 +20,13 @@ pub trait Callee: Clone + Send + 'static {
     /// An enum with the arguments of each method.
     type Request: Send + 'static;
     /// An enum with the reply of each method.
-    type Value;
+    type Reply: Reply;
 
     /// Sends `request`. Only a durable actor gets an idempotency key.
-    fn send(self, request: Self::Request, idempotency_key: Option<String>) -> PendingReply<Self::Value>;
+    fn send(self, request: Self::Request, idempotency_key: Option<String>) -> PendingReply<Self::Reply>;
 }
 
-pub(super) type PendingReply<V> = BoxFuture<'static, Result<Reply<V>, CallError>>;
+pub(super) type PendingReply<R> = BoxFuture<'static, Result<R, CallError>>;
 
 /// The call of a method that replies with `T`, or refuses with `E`. It is sent when it is awaited, and borrows nothing.
 ///
@@ -35,10 +35,10 @@ pub(super) type PendingReply<V> = BoxFuture<'static, Result<Reply<V>, CallError>
 pub struct Call<Handle: Callee, T, E = Infallible> {
     unsent: Option<(Handle, Handle::Request)>,
     idempotency_key: Option<String>,
-    pending: Option<PendingReply<Handle::Value>>,
+    pending: Option<PendingReply<Handle::Reply>>,
     decode_refusal: fn(&Refusal) -> Result<E, String>,
     /// Returns `None` for the reply of another method.
-    unwrap_value: fn(Handle::Value) -> Option<T>,
+    unwrap_value: fn(Handle::Reply) -> Option<T>,
 }
 
 /// Prepares a call.
@@ -46,7 +46,7 @@ pub fn call<Handle: Callee, T, E>(
     handle: &Handle,
     request: Handle::Request,
     decode_refusal: fn(&Refusal) -> Result<E, String>,
-    unwrap_value: fn(Handle::Value) -> Option<T>,
+    unwrap_value: fn(Handle::Reply) -> Option<T>,
 ) -> Call<Handle, T, E> {
     Call { unsent: Some((handle.clone(), request)), idempotency_key: None, pending: None, decode_refusal, unwrap_value }
 }
@@ -76,14 +76,18 @@ impl<Handle: Callee, T, E> Future for Call<Handle, T, E> {
             call.pending = Some(handle.send(request, call.idempotency_key.take()));
         }
         let pending = call.pending.as_mut().expect("it has just been sent");
-        Poll::Ready(match ready!(pending.as_mut().poll(cx)) {
-            Ok(Reply::Ok(value)) => (call.unwrap_value)(value).ok_or_else(|| of_another_method().widen()),
-            Ok(Reply::Refused(refusal)) => {
-                Err((call.decode_refusal)(&refusal).map_or_else(CallError::Handler, CallError::Refused))
-            }
-            Ok(Reply::Failed(error)) => Err(CallError::Handler(error)),
-            Err(error) => Err(error.widen()),
+        let reply = ready!(pending.as_mut().poll(cx)).map_err(CallError::widen)?;
+        Poll::Ready(match reply.error() {
+            Some(error) => Err(call_error(error, call.decode_refusal)),
+            None => (call.unwrap_value)(reply).ok_or_else(|| of_another_method().widen()),
         })
+    }
+}
+
+fn call_error<E>(error: &MethodError, decode_refusal: fn(&Refusal) -> Result<E, String>) -> CallError<E> {
+    match error {
+        MethodError::Refused(refusal) => decode_refusal(refusal).map_or_else(CallError::Handler, CallError::Refused),
+        MethodError::Failed(error) => CallError::Handler(error.clone()),
     }
 }
 

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 
 use super::{
     call::{Callee, PendingReply},
-    reply::Reply,
+    reply::{MethodError, Reply},
 };
 use crate::app::durable_actors::{Context, Durable, DurableHandle, SendError};
 
@@ -69,40 +69,31 @@ impl<D: Durable> fmt::Debug for Destination<'_, D> {
     }
 }
 
-impl<D: Durable<Reply = Reply<V>>, V: Send + 'static> Callee for DurableHandle<D> {
+impl<D: Durable<Reply: Reply>> Callee for DurableHandle<D> {
     type Request = D::Request;
-    type Value = V;
+    type Reply = D::Reply;
 
-    fn send(self, request: D::Request, idempotency_key: Option<String>) -> PendingReply<V> {
+    fn send(self, request: D::Request, idempotency_key: Option<String>) -> PendingReply<D::Reply> {
         Box::pin(async move { Ok(self.call(idempotency_key.as_deref(), request).await?) })
     }
 }
 
-/// Has the call undone if `reply` is a refusal.
+/// Has the call undone if its method has refused.
 ///
 /// # Errors
 /// Nobody would learn of the refusal.
-pub fn settle<V>(reply: Reply<V>, context: &Context) -> anyhow::Result<Reply<V>> {
-    match &reply {
-        Reply::Refused(refusal) => refuse(refusal, context)?,
-        _ => check_not_refused(context)?,
-    }
-    Ok(reply)
-}
-
-fn refuse(refusal: &dyn fmt::Display, context: &Context) -> anyhow::Result<()> {
+pub fn settle(error: Option<&MethodError>, context: &Context) -> anyhow::Result<()> {
+    let Some(MethodError::Refused(refusal)) = error else {
+        // The caller would take an undone call for a saved one.
+        ensure!(
+            !context.is_refused(),
+            "the method has called Context::refuse; return the `Err` of a `Result<T, E>` instead"
+        );
+        return Ok(());
+    };
     if context.message_id().is_some() {
         bail!("the method has refused with {refusal}, but a message or a timer cannot be refused");
     }
     context.refuse();
-    Ok(())
-}
-
-/// The caller would take an undone call for a saved one.
-fn check_not_refused(context: &Context) -> anyhow::Result<()> {
-    ensure!(
-        !context.is_refused(),
-        "the method has called Context::refuse; return the `Err` of a `Result<T, E>` instead"
-    );
     Ok(())
 }

@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     call::{Callee, PendingReply},
     error::CallError,
-    reply::Reply,
+    reply::{MethodError, Reply},
 };
 use crate::{
     app::{
@@ -45,7 +45,7 @@ pub trait InMemory: Default + Send + 'static {
     #[doc(hidden)]
     type Request: Serialize + DeserializeOwned + Send + 'static;
     #[doc(hidden)]
-    type Value: Serialize + DeserializeOwned + Send + 'static;
+    type Reply: Reply;
     #[doc(hidden)]
     type Handoff: Handoff<Self>;
 
@@ -54,7 +54,7 @@ pub trait InMemory: Default + Send + 'static {
         &mut self,
         request: Self::Request,
         context: &ActorContext,
-    ) -> impl Future<Output = anyhow::Result<Reply<Self::Value>>> + Send;
+    ) -> impl Future<Output = anyhow::Result<Self::Reply>> + Send;
 
     /// See [`KeyActor::merge`].
     fn merge(newer: Self, older: Self) -> Option<Self> {
@@ -142,9 +142,9 @@ impl<A: InMemory> InMemoryHandle<A> {
 
 impl<A: InMemory> Callee for InMemoryHandle<A> {
     type Request = A::Request;
-    type Value = A::Value;
+    type Reply = A::Reply;
 
-    fn send(self, request: A::Request, _: Option<String>) -> PendingReply<A::Value> {
+    fn send(self, request: A::Request, _: Option<String>) -> PendingReply<A::Reply> {
         Box::pin(async move {
             let key = self.key.map_err(CallError::NotApplied)?;
             self.client.ask_actor::<Hosted<A>>(&key, request).await.map_err(CallError::of_key_actor)
@@ -165,14 +165,14 @@ impl<A> fmt::Debug for InMemoryHandle<A> {
 }
 
 pub(crate) fn actor_type<A: InMemory>() -> ActorType {
-    let policy = Policy { instances_max: A::INSTANCES_MAX, error_in: error_in::<A::Value> };
+    let policy = Policy { instances_max: A::INSTANCES_MAX, error_in: error_in::<A::Reply> };
     ActorType::new(|| Hosted::<A>(PhantomData)).with_policy(policy)
 }
 
-fn error_in<V: 'static>(reply: &Payload) -> Option<&str> {
-    match reply.downcast_ref::<Reply<V>>() {
-        Reply::Failed(error) => Some(error),
-        _ => None,
+fn error_in<R: Reply>(reply: &Payload) -> Option<&str> {
+    match reply.downcast_ref::<R>().error()? {
+        MethodError::Failed(error) => Some(error),
+        MethodError::Refused(_) => None,
     }
 }
 
@@ -182,7 +182,7 @@ struct Hosted<A>(PhantomData<fn() -> A>);
 type Memory<A> = <<A as InMemory>::Handoff as Handoff<A>>::Memory;
 
 enum Mail<A: InMemory> {
-    Request(A::Request, RpcReplyPort<Reply<A::Value>>),
+    Request(A::Request, RpcReplyPort<A::Reply>),
     HandOver(RpcReplyPort<Memory<A>>),
 }
 
@@ -207,7 +207,7 @@ impl<A: InMemory> Actor for Hosted<A> {
         match mail {
             Mail::Request(request, port) => {
                 let reply = state.handle(request, context).await;
-                let _ = port.send(reply.unwrap_or_else(|error| Reply::Failed(describe(&error))));
+                let _ = port.send(reply.unwrap_or_else(|error| A::Reply::of_error(failure(&error))));
             }
             // No request follows this.
             Mail::HandOver(port) => {
@@ -218,13 +218,13 @@ impl<A: InMemory> Actor for Hosted<A> {
     }
 }
 
-fn describe(error: &anyhow::Error) -> String {
-    format!("{error:#}")
+fn failure(error: &anyhow::Error) -> MethodError {
+    MethodError::Failed(format!("{error:#}"))
 }
 
 impl<A: InMemory> KeyActor for Hosted<A> {
     type Request = A::Request;
-    type Reply = Reply<A::Value>;
+    type Reply = A::Reply;
     type Memory = Memory<A>;
     const NAME: &'static str = A::NAME;
     const VERSION: u16 = A::VERSION;

@@ -39,6 +39,6 @@ pub mod __private {
         checks::{CanFail, NoRefusal, OtherType, Travels, TypeOf, assert_travels},
         durable::{Destination, settle},
         in_memory::{Handoff, WithState, WithoutState},
-        reply::{Refusal, Reply},
+        reply::{MethodError, Refusal, Reply, reply_of},
     };
 }

@@ -13,14 +13,22 @@ use crate::app::encoding::message::{self, Accepted};
 /// Within a reply of 4 MiB, JSON may be escaped to twice its size.
 const REFUSAL_BYTES_MAX: usize = 1 << 20;
 
-/// `V` is an enum with the reply of each method.
+/// A type's enum with a variant for the value of each method, and one for a [`MethodError`].
+///
+/// A generic wrapper around the values would be simpler, but each level of an enum adds to a call's time and to a type's build time.
+pub trait Reply: Serialize + DeserializeOwned + Send + 'static {
+    /// Wraps `error`.
+    fn of_error(error: MethodError) -> Self;
+    /// Returns the error, if it has no value.
+    fn error(&self) -> Option<&MethodError>;
+}
+
+/// What a method has returned instead of a value.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Reply<V> {
-    /// The method has returned this.
-    Ok(V),
-    /// The method has refused.
+pub enum MethodError {
+    /// It has refused.
     Refused(Refusal),
-    /// The method of an actor in memory has failed. An error of its handler would end it.
+    /// It has failed, in an actor in memory. An error of the key actor's handler would end that.
     Failed(String),
 }
 
@@ -33,18 +41,19 @@ pub enum Refusal {
     Cbor(Bytes),
 }
 
-impl<V> Reply<V> {
-    /// Wraps the result of a method that can refuse.
-    ///
-    /// # Errors
-    /// The refusal cannot be encoded.
-    pub fn of<T, E: Serialize + DeserializeOwned>(result: Result<T, E>, wrap: fn(T) -> V) -> anyhow::Result<Self> {
-        match result {
-            Ok(value) => Ok(Self::Ok(wrap(value))),
-            Err(refusal) => {
-                let encoded = message::encode(&refusal, Accepted::JsonOrCbor, REFUSAL_BYTES_MAX);
-                Refusal::new(encoded).map(Self::Refused)
-            }
+/// Wraps the result of a method that can refuse.
+///
+/// # Errors
+/// The refusal cannot be encoded.
+pub fn reply_of<T, E: Serialize + DeserializeOwned, R: Reply>(
+    result: Result<T, E>,
+    wrap: fn(T) -> R,
+) -> anyhow::Result<R> {
+    match result {
+        Ok(value) => Ok(wrap(value)),
+        Err(refusal) => {
+            let refusal = Refusal::new(message::encode(&refusal, Accepted::JsonOrCbor, REFUSAL_BYTES_MAX))?;
+            Ok(R::of_error(MethodError::Refused(refusal)))
         }
     }
 }

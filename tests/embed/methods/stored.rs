@@ -54,15 +54,15 @@ async fn outcomes_and_messages_are_pinned() {
     let actor = Pinned::at(&cluster.client(0), &1);
 
     actor.remind().once("a").await.unwrap();
-    assert_eq!(recorded(&store, "a").await, [r#"{"remind":{}}"#, r#"{"Ok":{"remind":null}}"#]);
+    assert_eq!(recorded(&store, "a").await, [r#"{"remind":{}}"#, r#"{"remind":null}"#]);
     actor.r#move(2, "a".to_owned(), Some(3)).once("b").await.unwrap();
-    assert_eq!(recorded(&store, "b").await, [r#"{"move":{"type":2,"note":"a","old":3}}"#, r#"{"Ok":{"move":5}}"#]);
+    assert_eq!(recorded(&store, "b").await, [r#"{"move":{"type":2,"note":"a","old":3}}"#, r#"{"move":5}"#]);
     actor.check(0).once("c").await.unwrap();
-    assert_eq!(recorded(&store, "c").await, [r#"{"former":{"limit":0}}"#, r#"{"Ok":{"former":7}}"#]);
+    assert_eq!(recorded(&store, "c").await, [r#"{"former":{"limit":0}}"#, r#"{"former":7}"#]);
     assert_eq!(actor.check(1).once("d").await, Err(Refused((1, 0.5))));
-    assert_eq!(recorded(&store, "d").await[1], r#"{"Refused":{"Json":"[1,0.5]"}}"#);
+    assert_eq!(recorded(&store, "d").await[1], r#"{"$error":{"Refused":{"Json":"[1,0.5]"}}}"#);
     assert_eq!(actor.check(2).once("e").await, Err(Refused((2, f32::INFINITY))));
-    assert_eq!(recorded(&store, "e").await[1], r#"{"Refused":{"Cbor":[0,130,2,249,124,0]}}"#);
+    assert_eq!(recorded(&store, "e").await[1], r#"{"$error":{"Refused":{"Cbor":[0,130,2,249,124,0]}}}"#);
 
     let start = QueueId { actor: Pinned::NAME, id: String::new(), name: String::new() };
     let (_, timer) = store.pending(&start, 0, 1).await.unwrap().remove(0);
