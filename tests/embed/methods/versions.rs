@@ -49,6 +49,7 @@ mod new {
     impl Stock {
         const VERSION: u16 = 2;
         const IDLE: Duration = Duration::from_secs(7);
+        const CONCURRENT_HANDLERS_MAX: Option<usize> = Some(3);
 
         fn migrate(old: &OldState) -> anyhow::Result<Self> {
             Ok(Self { items: old.decode()? })
@@ -83,6 +84,7 @@ mod new {
 #[tokio::test]
 async fn constants_and_migrate_are_passed_on_and_stored_names_survive_a_rename() {
     assert_eq!(<new::Stock as Durable>::IDLE, Duration::from_secs(7));
+    assert_eq!(<new::Stock as Durable>::CONCURRENT_HANDLERS_MAX, Some(3));
     let store = MemoryStore::default();
     let before = host::<old::Stock>(store.clone()).await;
     assert_eq!(old::Stock::at(&before.client(0), &()).add(5).once("key").await, Ok(5));
