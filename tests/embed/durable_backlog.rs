@@ -233,6 +233,37 @@ async fn failing_actors_get_half_of_the_limit() {
 }
 
 #[tokio::test]
+async fn a_new_host_knows_which_actors_fail() {
+    let (mut cluster, probe) = start::<4>().await;
+    send(&cluster.client(0), 0, 0..20, FailAndThenHang).await;
+    let has_failed = |message: &PendingMessage| message.failures == 1;
+    eventually("all have failed", async || pending(&cluster.client(0)).await.iter().all(has_failed)).await;
+    await_hanging(&probe, 2).await;
+    for sender in [0, 1] {
+        send(&cluster.client(0), sender, 0..20, hang()).await;
+    }
+    cluster.kill(0).await;
+    cluster.restart(0).await.unwrap();
+    await_hanging(&probe, 4).await;
+    assert_healthy_work_arrives(&cluster.client(0)).await;
+    assert_eq!(probe.hanging.load(SeqCst), 4);
+}
+
+#[tokio::test]
+async fn a_message_behind_a_hanging_call_leaves_its_permit_to_others() {
+    let (cluster, probe) = start::<1>().await;
+    let client = &cluster.client(0);
+    let others = async {
+        await_hanging(&probe, 1).await;
+        send(client, 0, 1..2, Count).await;
+        assert_healthy_work_arrives(client).await;
+        probe.released.cancel();
+    };
+    tokio::join!(ask(client, 1, hang()), others);
+    await_count(client, 1, 2).await;
+}
+
+#[tokio::test]
 async fn a_handler_sees_its_failures_and_names_the_delay_of_its_retry() {
     let (cluster, probe) = start::<0>().await;
     let client = &cluster.client(0);

@@ -9,6 +9,8 @@ mod bank;
 mod cache_node;
 #[path = "../fixtures/released/counter_node.rs"]
 mod counter_node;
+#[cfg(feature = "sqlite")]
+mod crashes;
 #[cfg(all(feature = "postgres", feature = "sqlite"))]
 mod tickets;
 

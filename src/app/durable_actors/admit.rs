@@ -44,12 +44,6 @@ struct Arrival {
     span: Span,
 }
 
-/// Why an actor has no state.
-enum LoadError {
-    Store(String),
-    Decoding(String),
-}
-
 impl Host {
     /// Answers a message. `dropped` is a field of its request that this node's type lacks.
     pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order, dropped: Option<String>) -> Outcomes {
@@ -226,7 +220,7 @@ impl Host {
             return Ok(reading);
         }
         loop {
-            let last_change = self.prepare(instance).await?.last_change.clone();
+            let last_change = self.take_turn_with_record(instance).await?.last_change.clone();
             if let Some(reading) = instance.try_read(&rows) {
                 return Ok(reading);
             }
@@ -236,7 +230,28 @@ impl Host {
 
     /// Returns the turn of a call, with a state to build on.
     pub(super) async fn prepare(&self, instance: &Instance) -> Result<Turn, Refusal> {
+        let mut turn = self.take_turn_with_record(instance).await?;
+        self.decode_state(instance, &mut turn).await?;
+        Ok(turn)
+    }
+
+    /// Like [`Host::prepare`], but the state may still need [`Host::decode_state`].
+    pub(super) async fn take_turn_with_record(&self, instance: &Instance) -> Result<Turn, Refusal> {
         instance.moved.run_until_cancelled(self.take_loaded_turn(instance)).await.ok_or(Refusal::Elsewhere)?
+    }
+
+    pub(super) async fn decode_state(&self, instance: &Instance, slot: &mut Slot) -> Result<(), Refusal> {
+        let Some((record, epoch)) = slot.record.take() else { return Ok(()) };
+        match isolated(async { State::load(&*self.behavior, record.as_deref()) }).await {
+            Ok(state) => {
+                slot.state = Some((state, epoch));
+                Ok(())
+            }
+            Err(error) => {
+                self.monitor.record_error(&instance.id, &error);
+                Err(self.refuse_without_state(instance, &error))
+            }
+        }
     }
 
     async fn take_loaded_turn(&self, instance: &Instance) -> Result<Turn, Refusal> {
@@ -247,53 +262,47 @@ impl Host {
         }
         let current = instance.commits().epoch();
         turn.state.take_if(|(_, epoch)| *epoch != current);
-        if turn.state.is_some() && turn.standing == Standing::Current {
+        if (turn.state.is_some() || turn.record.is_some()) && turn.standing == Standing::Current {
             return Ok(turn);
         }
         self.check_fitness()?;
-        let error = match self.refresh(instance, &mut turn).boxed().await {
-            Ok(()) => return Ok(turn),
-            Err(LoadError::Store(error)) => {
-                self.monitor.record_error(&instance.id, &error);
-                self.monitor.diagnose().await;
-                self.check_fitness()?;
-                error
-            }
-            Err(LoadError::Decoding(error)) => {
-                self.monitor.record_error(&instance.id, &error);
-                error
-            }
-        };
+        let Err(error) = self.refresh(instance, &mut turn).boxed().await else { return Ok(turn) };
+        self.monitor.record_error(&instance.id, &error);
+        self.monitor.diagnose().await;
+        self.check_fitness()?;
+        Err(self.refuse_without_state(instance, &error))
+    }
+
+    fn refuse_without_state(&self, instance: &Instance, error: &str) -> Refusal {
         let id = &instance.id.id;
         match self.warnings.load_failed.admit(self.shared().context.uptime()) {
             Some(times) => warn!(actor = self.name(), id, error, times, "cannot load the state of a durable actor"),
             None => debug!(actor = self.name(), id, error, "cannot load the state of a durable actor"),
         }
-        Err(Refusal::NotApplied(format!("cannot load the state: {error}")))
+        Refusal::NotApplied(format!("cannot load the state: {error}"))
     }
 
-    /// Gives `slot` the stored state. No round is running.
-    async fn refresh(&self, instance: &Instance, slot: &mut Slot) -> Result<(), LoadError> {
+    /// Gives `slot` the stored record, unless its state is current. No round is running.
+    async fn refresh(&self, instance: &Instance, slot: &mut Slot) -> Result<(), String> {
         if slot.standing == Standing::Unclaimed {
             self.claim(&instance.key).await;
             slot.standing = Standing::Doubted;
         }
         let seen = instance.commits().version();
         if slot.state.is_some() {
-            if self.monitor.version(&instance.id).await.map_err(LoadError::Store)? == seen {
+            if self.monitor.version(&instance.id).await? == seen {
                 slot.standing = Standing::Current;
                 return Ok(());
             }
             self.found_foreign_write();
         }
         slot.state = None;
-        let stored = self.monitor.load(&instance.id).await.map_err(LoadError::Store)?;
+        let stored = self.monitor.load(&instance.id).await?;
         if self.monitor.has_gone_back(seen, stored.version) {
             self.report_loss(instance, seen, stored.version);
         }
         let epoch = instance.commits().loaded(stored.version);
-        let state = isolated(async { State::load(&*self.behavior, stored.state.as_deref()) }).await;
-        slot.state = Some((state.map_err(LoadError::Decoding)?, epoch));
+        slot.record = Some((stored.state, epoch));
         slot.last_change = Barrier::default();
         slot.standing = Standing::Current;
         Ok(())

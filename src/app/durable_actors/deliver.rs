@@ -1,8 +1,8 @@
 //! Delivers the oldest messages of one queue. They take turns with the actor's calls, and share their saves.
 //!
 //! ```text
-//!   load the state -> read the queue -> record the attempt, if the work is inherited
-//!                  -> for each message: wait for a permit and a turn, check that the read still holds, run the handler
+//!   load the record -> read the queue -> record the attempt, if the work is inherited
+//!                  -> for each message: wait for a permit and a turn, decode, check that the read still holds, run the handler
 //!                  -> wait for the saves -> take the record back, and postpone the first message that has failed
 //! ```
 
@@ -19,9 +19,9 @@ use super::{
     admit::Refusal,
     definition::{DurableError, Response},
     host::{Host, InUse},
-    instance::Reading,
+    instance::{Reading, Turn},
     message_run::MessageRun,
-    quota::Permit,
+    quota::{Permit, Quota},
     state::{Cause, Job},
 };
 use crate::{
@@ -149,6 +149,7 @@ impl<'a> Courier<'a> {
         let Some(oldest) = head.messages.first() else { return End::Idle };
         if oldest.failures > 0 {
             self.lane = Lane::Retries;
+            self.host.deliveries().presume_failing(self.host.shared().context.uptime(), &self.instance.key);
         }
         let reading = match reading {
             Ok(reading) => reading,
@@ -248,11 +249,11 @@ impl<'a> Courier<'a> {
             self.record(row).await?;
         }
         let _gates = self.pass_gates(row).await?;
-        let _permit = self.acquire_permit().await?;
+        let (turn, _permit) = self.take_turn(row).await?;
         if needs_record && !records_early {
             self.record(row).await?;
         }
-        let handled = self.holding_actor(self.take_turn_and_run(reading, row)).await?;
+        let handled = self.holding_actor(self.run_handler(turn, reading, row)).await?;
         // Only a handler that has consumed its message leaves the read valid.
         if reading.is_valid() {
             self.host.deliveries().succeeded(&self.instance.key, handled.took);
@@ -261,11 +262,39 @@ impl<'a> Courier<'a> {
         Ok(handled)
     }
 
-    async fn take_turn_and_run(&self, reading: &Reading<'_>, row: &StoredMessage) -> Result<Handled, End> {
+    /// Waits for a permit, and then for the actor's turn. Behind a slow call it lends the permit out once, and keeps its place.
+    async fn take_turn(&self, row: &StoredMessage) -> Result<(Turn, Option<Permit<'a>>), End> {
+        let Some(handlers) = &self.host.quotas.handlers else { return Ok((self.await_turn(row).await?, None)) };
+        let permit = self.await_permit(handlers).await?;
+        let mut turn = pin!(self.await_turn(row));
+        if let Ok(turn) = timeout(SLOW_AFTER, &mut turn).await {
+            return Ok((turn?, Some(permit)));
+        }
+        drop(permit);
+        let turn = turn.await?;
+        if let Some(permit) = handlers.try_acquire(self.lane_at_host(), 1) {
+            return Ok((turn, Some(permit)));
+        }
+        drop(turn);
+        let permit = self.await_permit(handlers).await?;
+        Ok((self.await_turn(row).await?, Some(permit)))
+    }
+
+    async fn await_turn(&self, row: &StoredMessage) -> Result<Turn, End> {
+        let turn = self.holding_actor(self.host.take_turn_with_record(self.instance)).await;
+        turn.map_err(|refusal| self.refuse(row, refusal))
+    }
+
+    async fn await_permit(&self, handlers: &'a Quota) -> Result<Permit<'a>, End> {
+        let permit = self.holding_actor(handlers.acquire(self.lane_at_host(), 1));
+        self.instance.moved.run_until_cancelled(permit).await.ok_or(End::Idle)
+    }
+
+    async fn run_handler(&self, mut turn: Turn, reading: &Reading<'_>, row: &StoredMessage) -> Result<Handled, End> {
         let Self { host, instance, .. } = *self;
+        host.decode_state(instance, &mut turn).await.map_err(|refusal| self.refuse(row, refusal))?;
         let undecodable = |error| Refusal::NotApplied(format!("cannot decode the message: {error}"));
         let request = host.behavior.decode_message(&row.body).map_err(|error| self.refuse(row, undecodable(error)))?;
-        let turn = host.prepare(instance).await.map_err(|refusal| self.refuse(row, refusal))?;
         if host.yields() {
             return Err(End::Idle);
         }
@@ -299,12 +328,6 @@ impl<'a> Courier<'a> {
                 Err(_) => return Err(End::Again(Duration::ZERO)),
             }
         }
-    }
-
-    async fn acquire_permit(&self) -> Result<Option<Permit<'a>>, End> {
-        let Some(handlers) = &self.host.quotas.handlers else { return Ok(None) };
-        let permit = self.holding_actor(handlers.acquire(self.lane_at_host(), 1));
-        self.instance.moved.run_until_cancelled(permit).await.map(Some).ok_or(End::Idle)
     }
 
     /// Runs `work`, and reports the actor as slow if that takes long.

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -47,6 +48,8 @@ pub(super) struct Slot {
     pub(super) standing: Standing,
     /// The state is worthless once [`Commits`] has another epoch.
     pub(super) state: Option<(State, Epoch)>,
+    /// The record that has been loaded, until it is decoded. That runs the application's code, so a delivery records its attempt first.
+    pub(super) record: Option<(Option<Bytes>, Epoch)>,
     pub(super) state_bytes: u64,
     /// Opens when the latest change is saved.
     pub(super) last_change: Barrier,
@@ -82,8 +85,13 @@ struct Waiting<'a>(&'a watch::Sender<usize>);
 impl Instance {
     pub(super) fn new(key: Key, id: StateId, idle: Option<Idle>, generation: Option<u64>) -> Self {
         let mut commits = Commits::new();
-        let mut slot =
-            Slot { standing: Standing::Unclaimed, state: None, state_bytes: 0, last_change: Barrier::default() };
+        let mut slot = Slot {
+            standing: Standing::Unclaimed,
+            state: None,
+            record: None,
+            state_bytes: 0,
+            last_change: Barrier::default(),
+        };
         if let Some(idle) = idle {
             let epoch = commits.loaded(idle.version);
             slot.state = idle.state.map(|state| (state, epoch));

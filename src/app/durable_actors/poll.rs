@@ -80,6 +80,9 @@ impl Host {
         let group = self.group();
         let own_key = |entry: &DueQueue| Key::escape(&entry.queue.id).ok().filter(|key| self.is_here(&group, key));
         let delay_ms = if self.may_be_cut_off() { MINORITY_DELAY_MS } else { 0 };
+        for key in page.iter().filter(|entry| entry.shows_failure()).filter_map(own_key) {
+            self.deliveries().presume_failing(self.shared().context.uptime(), &key);
+        }
         let mut oldest = None;
         for entry in page.iter().filter(|entry| entry.overdue_ms >= Some(delay_ms)) {
             let Some(key) = own_key(entry) else { continue };

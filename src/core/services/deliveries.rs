@@ -40,7 +40,7 @@ const NAMED_DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
 pub(crate) enum Lane {
     Timers,
     Messages,
-    /// At the host, this has all work of the actors whose last attempt has failed. They get at most [half](failing_share) of each limit.
+    /// At the host, this also has all other work of the actors whose last attempt has failed. It gets at most [half](failing_share) of each limit.
     Retries,
 }
 
@@ -129,11 +129,7 @@ impl Lane {
 impl Pace {
     /// Returns the host's lane for the work in an actor's `lane`.
     fn at_host(self, lane: Lane) -> Lane {
-        match (self, lane) {
-            (Self::Failing, _) => Lane::Retries,
-            (Self::Quick | Self::Slow, Lane::Retries) => Lane::Messages,
-            _ => lane,
-        }
+        if self == Self::Failing { Lane::Retries } else { lane }
     }
 }
 
@@ -206,6 +202,14 @@ impl Deliveries {
             actor.set_pace(Pace::Failing, room);
             actor.remember(retry_at);
         });
+    }
+
+    /// Records that the store has a failed message for an actor. That decides only if this host has seen no attempt of it lately.
+    pub(crate) fn presume_failing(&mut self, now: Duration, key: &Key) {
+        let remembered = self.remembered.get(key).map(|(pace, _)| *pace);
+        if remembered.unwrap_or_else(|| self.pace(key)) == Pace::Unknown {
+            self.failed(key, now);
+        }
     }
 
     /// Returns whether an actor may keep more than one running delivery.

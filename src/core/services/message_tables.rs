@@ -83,6 +83,13 @@ impl QueueHead {
     }
 }
 
+impl DueQueue {
+    /// Returns whether its queue starts with a message that has been postponed.
+    pub(crate) fn shows_failure(&self) -> bool {
+        !self.queue.name.starts_with(QueueId::TIMER_PREFIX) && (self.due_ms > 0 || self.overdue_ms.is_none())
+    }
+}
+
 impl QueueId {
     /// Returns a bound that sorts before all queues of the actor `id`.
     pub(crate) fn before(actor: &'static str, id: &str) -> Self {

@@ -114,6 +114,17 @@ fn a_failure_is_remembered_until_its_retry_is_overdue() {
 }
 
 #[test]
+fn a_stored_failure_counts_until_an_attempt_succeeds_and_a_retry_always_does() {
+    let deliveries = &mut Deliveries::default();
+    deliveries.presume_failing(NOW, &key(0));
+    wake(deliveries, 0, Lane::Messages, 1);
+    assert_eq!(deliveries.lane_at_host(&key(0), Lane::Messages), Lane::Retries);
+    deliveries.succeeded(&key(0), QUICK);
+    deliveries.presume_failing(NOW, &key(0));
+    assert_eq!(Lane::ALL.map(|lane| deliveries.lane_at_host(&key(0), lane)), Lane::ALL);
+}
+
+#[test]
 fn the_backoff_doubles_up_to_a_minute() {
     let delays = [0, 1, 2, u32::MAX].map(|earlier| retry_delay(earlier, Duration::ZERO, None, 1.0).as_millis());
     assert_eq!(delays, [250, 500, 1_000, 60_000]);
