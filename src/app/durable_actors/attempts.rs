@@ -9,9 +9,9 @@ use tracing::{debug, warn};
 use super::host::Host;
 use crate::{
     core::services::{
-        attempts::{Attempt, BACKOFF_MAX, Caution, StoreTime, is_noted_by},
+        attempts::{BACKOFF_MAX, Caution, StoreTime, is_noted_by},
         change::{QueueId, whole_ms},
-        message_tables::StoredMessage,
+        message_tables::{Attempt, StoredMessage},
     },
     key::Key,
 };

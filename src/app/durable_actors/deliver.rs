@@ -27,11 +27,11 @@ use super::{
 use crate::{
     app::services::{meter::Queued, spans},
     core::services::{
-        attempts::{Attempt, Caution, unlike_a_note},
+        attempts::{Caution, unlike_a_note},
         backlog::FailedAttempt,
         change::{QueueId, RowSet, whole_ms},
         deliveries::{Delivery, Lane, SLOW_AFTER, retry_delay},
-        message_tables::{QueueHead, StoredMessage},
+        message_tables::{Attempt, QueueHead, StoredMessage},
     },
     key::Key,
 };

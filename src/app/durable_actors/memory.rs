@@ -14,9 +14,8 @@ use tokio::time::Instant;
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
     core::services::{
-        attempts::Attempt,
         change::{Change, MessageId, QueueId, StateChange},
-        message_tables::{DueQueue, MessageTables, QueueHead, StoredMessage},
+        message_tables::{Attempt, DueQueue, MessageTables, QueueHead, StoredMessage},
     },
     provider::BoxError,
     world::{Machine, World},

@@ -69,7 +69,6 @@ pub use self::{
     store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
 };
 pub use crate::core::services::{
-    attempts::Attempt,
     change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},
-    message_tables::{DueQueue, MessageTables, QueueHead, StoredMessage},
+    message_tables::{Attempt, DueQueue, MessageTables, QueueHead, StoredMessage},
 };

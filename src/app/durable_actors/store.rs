@@ -9,9 +9,8 @@ use futures::future::try_join_all;
 pub(super) use crate::core::services::neighbours::OldestSnapshot;
 use crate::{
     core::services::{
-        attempts::Attempt,
         change::{Change, MessageId, QueueId},
-        message_tables::{DueQueue, QueueHead, StoredMessage},
+        message_tables::{Attempt, DueQueue, QueueHead, StoredMessage},
     },
     key::Key,
     provider::BoxError,

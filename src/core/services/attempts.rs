@@ -9,9 +9,9 @@
 use std::{collections::VecDeque, fmt::Display, sync::Arc, time::Duration};
 
 use super::{
-    change::{MessageId, whole_ms},
+    change::whole_ms,
     group::Group,
-    message_tables::StoredMessage,
+    message_tables::{Attempt, StoredMessage},
 };
 use crate::key::Key;
 
@@ -23,24 +23,6 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 const SPREAD: Duration = Duration::from_secs(15);
 /// An actor that a host has had for more changes of the hosts counts as taken over at the oldest of these.
 const PLACEMENTS_MAX: usize = 8;
-
-/// An attempt to handle a message or a timer, which a store counts as failed until it is taken back.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Attempt {
-    /// The id of the row.
-    pub message: MessageId,
-    /// The row's failures before the attempt.
-    pub failures: u32,
-    /// The row's error before the attempt.
-    pub error: Option<String>,
-    /// The row's due time before the attempt.
-    pub due_ms: u64,
-    /// The row's error during the attempt. It starts with [`Attempt::NOTE_PREFIX`].
-    pub note: String,
-    /// If the attempt never ends, the row is due this many milliseconds after its record.
-    pub delay_ms: u64,
-}
 
 /// Since when this host has had its actors. Times are uptimes.
 #[derive(Debug, Default)]
@@ -69,9 +51,6 @@ pub(crate) enum Caution {
 }
 
 impl Attempt {
-    /// The start of each note, and of no other error of a row.
-    pub const NOTE_PREFIX: &str = "unended attempt ";
-
     /// Plans the record for an attempt of `row` by the process `host`. `jitter` is between 0 and 1.
     pub(crate) fn new(row: &StoredMessage, host: impl Display, jitter: f64) -> Self {
         let earlier = unended(row);
@@ -173,6 +152,7 @@ mod tests {
         MemberState::{self, Dead, Serving},
         ServiceId, View,
     };
+    use crate::core::services::change::MessageId;
 
     const SECOND: Duration = Duration::from_secs(1);
 

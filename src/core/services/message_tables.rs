@@ -8,10 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    attempts::Attempt,
-    change::{Change, MessageId, QueueId},
-};
+use super::change::{Change, MessageId, QueueId};
 
 /// A message or a timer in a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +49,24 @@ pub struct DueQueue {
     pub overdue_ms: Option<u64>,
 }
 
+/// An attempt to handle a message or a timer, which a store counts as failed until it is taken back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Attempt {
+    /// The id of the row.
+    pub message: MessageId,
+    /// The row's failures before the attempt.
+    pub failures: u32,
+    /// The row's error before the attempt.
+    pub error: Option<String>,
+    /// The row's due time before the attempt.
+    pub due_ms: u64,
+    /// The row's error during the attempt. It starts with [`Attempt::NOTE_PREFIX`].
+    pub note: String,
+    /// If the attempt never ends, the row is due this many milliseconds after its record.
+    pub delay_ms: u64,
+}
+
 /// The tables of the stores in memory and in the simulator. Its methods are those of `MessageStore`.
 #[doc(hidden)]
 #[derive(Debug, Default)]
@@ -81,6 +96,11 @@ impl QueueHead {
         self.messages.truncate(count);
         size_bytes
     }
+}
+
+impl Attempt {
+    /// The start of each note, and of no other error of a row.
+    pub const NOTE_PREFIX: &str = "unended attempt ";
 }
 
 impl DueQueue {

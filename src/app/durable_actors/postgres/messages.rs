@@ -19,9 +19,8 @@ use super::{
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
     core::services::{
-        attempts::Attempt,
         change::{Change, MessageId, QueueId},
-        message_tables::{DueQueue, QueueHead, StoredMessage},
+        message_tables::{Attempt, DueQueue, QueueHead, StoredMessage},
     },
     provider::BoxError,
 };

@@ -8,9 +8,8 @@ use super::{SqliteStore, write_state};
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
     core::services::{
-        attempts::Attempt,
         change::{Change, MessageId, QueueId, StateChange},
-        message_tables::{DueQueue, QueueHead, StoredMessage},
+        message_tables::{Attempt, DueQueue, QueueHead, StoredMessage},
     },
     provider::BoxError,
 };
