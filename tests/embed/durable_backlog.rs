@@ -40,6 +40,7 @@ enum Job {
     SendTo(std::ops::Range<u64>, Box<Job>),
     SetTimer(Box<Job>),
     Mail(Wrapping),
+    MailOrRefuse,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -93,6 +94,7 @@ impl<const LIMIT: usize> Durable for Worker<LIMIT> {
             }
             SetTimer(job) => context.set_timer::<Self>("timer", Duration::from_millis(100), *job)?,
             Mail(wrapping) => context.send::<Mailer>(&(), ()).map_err(|error| wrapping.wrap(error))?,
+            MailOrRefuse => context.send::<Mailer>(&(), ()).unwrap_or_else(|_| context.refuse()),
         }
         Ok(self.0)
     }
@@ -243,10 +245,11 @@ async fn a_new_host_knows_which_actors_fail() {
         send(&cluster.client(0), sender, 0..20, hang()).await;
     }
     cluster.kill(0).await;
+    probe.hanging.store(0, SeqCst);
     cluster.restart(0).await.unwrap();
-    await_hanging(&probe, 4).await;
+    await_hanging(&probe, 2).await;
     assert_healthy_work_arrives(&cluster.client(0)).await;
-    assert_eq!(probe.hanging.load(SeqCst), 4);
+    assert_eq!(probe.hanging.load(SeqCst), 2);
 }
 
 #[tokio::test]
@@ -321,6 +324,7 @@ async fn a_send_error_that_can_pass_is_no_outcome_and_an_absent_type_gets_messag
         );
         assert!(matches!(worker.ask(Mail(wrapping)).await, Err(DurableError::Handler(_))));
     }
+    assert!(matches!(worker.ask_once("e", MailOrRefuse).await, Err(DurableError::NotApplied(_))));
     let own_error = worker.ask_once("d", Mail(Wrapping::Replaced)).await;
 
     cluster.add().await.unwrap();

@@ -97,6 +97,10 @@ impl Host {
         };
         let end = courier.deliver().await;
         let record = courier.record;
+        // A node that is killed drops its handlers, which is no end of their attempts.
+        if !self.shared().context.is_running() {
+            return None;
+        }
         // A move and a shutdown wait for the instance, but not for a store that fails.
         let _instance = match record {
             Some(attempt) if self.take_back(&attempt).await.is_err() => {

@@ -180,6 +180,10 @@ impl Outbox {
         }
     }
 
+    pub(super) fn passing_error(&self) -> Option<String> {
+        self.passing_errors.first().cloned()
+    }
+
     /// Returns whether the call has failed by a [`SendError`] that can pass. The text also shows one that a wrapper does not name as its source.
     pub(super) fn may_pass(&self, failure: &str) -> bool {
         self.passing_errors.iter().any(|error| failure.contains(error))
@@ -218,7 +222,9 @@ impl Outbox {
     ) -> Result<(), SendError> {
         let own = self.sender.protocol.name();
         if actor != own {
-            return Err(SendError::Invalid(format!("{own} cannot set a timer of {actor}; use set_timer::<Self>")));
+            return Err(SendError::Invalid(format!(
+                "{own} cannot set a timer of {actor}; a timer's type must be Self"
+            )));
         }
         check_name("a timer's name", name).map_err(SendError::Invalid)?;
         if delay > DELAY_MAX {

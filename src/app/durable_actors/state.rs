@@ -94,7 +94,7 @@ impl State {
         let handled = behavior.handle(&mut value, request, context).await;
         let reply = handled.inspect_err(|error| context.outbox().remember_causes(error))?;
         if context.is_refused() {
-            return refusal(behavior, reply, cause);
+            return refusal(behavior, reply, cause, context);
         }
         let rows = context.outbox().finish();
         let mut change = rows.await.inspect_err(|error| context.outbox().remember(error))?;
@@ -129,13 +129,24 @@ impl State {
 }
 
 /// Ends a refused call, of which only the outcome for its idempotency key is saved. A message fails, because nobody gets its reply.
-fn refusal(behavior: &dyn Behavior, reply: Payload, cause: &Cause) -> Result<(Payload, Change), BoxError> {
+fn refusal(
+    behavior: &dyn Behavior,
+    reply: Payload,
+    cause: &Cause,
+    context: &Context,
+) -> Result<(Payload, Change), BoxError> {
     if cause.message().is_some() {
         let encoded = behavior.encode_reply(&reply).unwrap_or_default();
         let shown = str::from_utf8(&encoded).unwrap_or("a reply in CBOR");
         return Err(
             format!("the handler has refused with {shown:.500}, but a message or a timer cannot be refused").into()
         );
+    }
+    // A typed refusal does not show whether it wraps that error.
+    if matches!(cause, Cause::Once { .. })
+        && let Some(error) = context.outbox().passing_error()
+    {
+        return Err(error.into());
     }
     let mut change = Change::default();
     cause.record_reply(behavior, &reply, &mut change)?;
