@@ -211,6 +211,9 @@ pub mod guide {
     #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/durable-actors.md"))]
     pub mod durable_actors {}
 
+    #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/watching.md"))]
+    pub mod watching {}
+
     /// [embedding]: crate::guide#dependencies
     ///
     #[cfg_attr(any(doc, doctest), doc = include_str!("../docs/providers.md"))]

@@ -20,6 +20,8 @@ mod surroundings;
 mod tickets;
 #[path = "app/verdicts.rs"]
 mod verdicts;
+#[path = "app/watching.rs"]
+mod watching;
 
 use std::{
     collections::BTreeSet,

@@ -162,6 +162,12 @@ pub struct DurableFigures {
     pub oldest_due_ms: Option<u64>,
     /// The messages and timers that have been failing for 5 s.
     pub stuck_messages: u64,
+    /// The actors that are being watched.
+    #[serde(default)]
+    pub watched_actors: u64,
+    /// The streams that watch them. One that was dropped may count for another 20 s.
+    #[serde(default)]
+    pub watchers: u64,
 }
 
 impl Client {
@@ -261,6 +267,8 @@ impl DurableFigures {
             failing_stores: sum(|durable| durable.outage.is_some().into()),
             oldest_due_ms: oldest_ms(reports.iter().filter_map(|durable| durable.lateness())),
             stuck_messages: sum(|durable| durable.stuck_messages),
+            watched_actors: sum(|durable| durable.watched_actors),
+            watchers: sum(|durable| durable.watchers),
         })
     }
 }

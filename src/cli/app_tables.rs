@@ -77,7 +77,8 @@ fn actors(app: &App, rows: Rows) -> Table {
 }
 
 fn durable_types(app: &App, rows: Rows) -> Table {
-    let mut table = Table::new(&["durable type", "saves", "conflicts", "store errors", "oldest due", "stuck", "store"]);
+    let mut table =
+        Table::new(&["durable type", "saves", "conflicts", "store errors", "oldest due", "stuck", "store", "watchers"]);
     for actor in &app.actors {
         for (label, figures) in labeled(&actor.name, actor.version, &actor.total, &actor.nodes, rows) {
             let Some(durable) = &figures.durable else { continue };
@@ -89,6 +90,7 @@ fn durable_types(app: &App, rows: Rows) -> Table {
                 time(durable.oldest_due_ms.map(Duration::from_millis)),
                 durable.stuck_messages.to_string(),
                 if durable.failing_stores > 0 { "failing" } else { "ok" }.to_owned(),
+                durable.watchers.to_string(),
             ]);
         }
     }

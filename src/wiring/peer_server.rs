@@ -178,6 +178,9 @@ impl PeerService for PeerServer {
     }
 
     async fn service(&self, from: &NodeName, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection> {
+        if call.is_long_poll() {
+            return service::start_here(&self.0, call);
+        }
         let permit = self.0.admission.services.try_acquire(from).ok_or(Rejection::Overloaded)?;
         let replies = service::start_here(&self.0, call)?;
         Ok(Box::pin(replies.inspect(move |_| {

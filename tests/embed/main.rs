@@ -45,6 +45,7 @@ mod durable;
 mod durable_backlog;
 mod durable_hosts;
 mod durable_messages;
+mod durable_watch;
 mod handoff;
 mod hosts;
 mod kept;

@@ -52,6 +52,7 @@
 
 mod alerts;
 mod blocks;
+mod chat;
 mod credentials;
 mod damage;
 mod death;

@@ -5,12 +5,14 @@
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- rate     # deposits, against one UPDATE each
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- first    # the CPU time of a first call on ten nodes
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- watch    # how soon watchers see a write
 //! ```
 
 mod bank;
 #[allow(dead_code, reason = "the tests use more of it")]
 #[path = "../../../tests/embed/postgres.rs"]
 mod postgres;
+mod watch;
 
 use std::{
     ops::Range,
@@ -88,8 +90,9 @@ async fn main() -> anyhow::Result<()> {
         Some("rate") => compare_rates().await,
         Some("first") => compare_first_calls().await,
         Some("idle") => measure_idle_actors().await,
+        Some("watch") => watch::measure(&Postgres::start().url()).await,
         Some("serve") => bank::serve().await,
-        _ => anyhow::bail!("it takes one of `rate`, `first`, `idle` and `serve`"),
+        _ => anyhow::bail!("it takes one of `rate`, `first`, `idle`, `watch` and `serve`"),
     }
 }
 

@@ -8,6 +8,7 @@ mod durable;
 mod messages;
 mod packages;
 mod pods;
+mod watch;
 
 use crate::{
     env::{Application, job},
@@ -21,6 +22,7 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Durable => durable::application(script),
         BuiltinApp::Messages => messages::application(script),
         BuiltinApp::Backlog => return backlog::application(script),
+        BuiltinApp::Watch => return watch::application(),
         BuiltinApp::Packages => return packages::application(script),
         BuiltinApp::Pods => return pods::application(script),
     };

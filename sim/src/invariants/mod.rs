@@ -136,4 +136,6 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (58, "idempotency keys: each has one outcome, and one effect"),
     (59, "backlogs: receivers that hang make no other message or timer late"),
     (60, "crashing handlers: their retries back off, so that the machines stay up"),
+    (61, "watched states: each is a saved one, none is repeated or older than the last, and the first is current"),
+    (62, "watched states: the newest follows in time, or the stream says that it does not"),
 ];

@@ -140,6 +140,8 @@ pub enum BuiltinApp {
     Messages,
     /// Healthy durable actors beside receivers that hang, and a handler that crashes its machine.
     Backlog,
+    /// Streams of the states of durable actors.
+    Watch,
 }
 
 impl BuiltinApp {

@@ -19,6 +19,7 @@ use super::{
     outbox::Sender,
     quota::Quotas,
     store::{StateId, Store},
+    watch::table::WatchTable,
 };
 use crate::{
     app::{
@@ -49,6 +50,7 @@ pub(super) struct Host {
     pub(super) sender: Arc<Sender>,
     pub(super) meter: Arc<Meter>,
     pub(super) quotas: Quotas,
+    pub(super) watches: WatchTable,
     /// By the number of the placement.
     pub(super) clock_reads: SingleFlight<u64, Result<Option<StoreTime>, String>>,
     deliveries: Mutex<Deliveries>,
@@ -129,6 +131,7 @@ impl Host {
             monitor,
             meter: Meter::new(home.shared.clone()),
             quotas: Quotas::new(settings.concurrent_handlers_max),
+            watches: WatchTable::new(),
             clock_reads: SingleFlight::default(),
             deliveries: Mutex::default(),
             backlog: Mutex::default(),
@@ -212,6 +215,11 @@ impl Host {
     /// Returns whether most hosts may be running without this one.
     pub(super) fn may_be_cut_off(&self) -> bool {
         self.is_dropped() || self.table().1.rivalry.is_minority()
+    }
+
+    /// Returns whether a host that seems dead may be running this one's actors.
+    pub(super) fn expects_rival(&self) -> bool {
+        self.may_be_cut_off() || self.table().1.rivalry.is_careful(self.is_dropped(), self.shared().context.uptime())
     }
 
     /// Returns whether this node's record in etcd may have expired. The others then drop it, but it sees no change.

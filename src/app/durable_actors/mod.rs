@@ -13,6 +13,7 @@
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
 // | `quota`, `attempts` | the limits that deliveries share, and the records that count their crashes |
 // | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
+// | `watch` | streams of saved states |
 // | `report` | what operators see |
 // | `moves` | who runs an actor while the hosts change |
 // | `monitor` | requests to the store, and whether that works |
@@ -49,6 +50,7 @@ mod sqlite;
 mod state;
 mod store;
 mod wake;
+mod watch;
 
 #[cfg(feature = "postgres")]
 pub use deadpool_postgres;
@@ -67,6 +69,7 @@ pub use self::{
     queries::{Cursor, Page},
     record::OldState,
     store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
+    watch::{Watch, WatchError},
 };
 pub use crate::core::services::{
     change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},

@@ -97,6 +97,10 @@ impl Host {
             && table.running.values().all(|(instance, _)| !instance.moved.is_cancelled());
         // The caller has seen the hosts change. It may have taken this node for dead, which this node need not have noticed.
         table.generation += u64::from(is_settled);
+        drop(table);
+        if is_settled {
+            self.void_watched_versions();
+        }
         is_settled
     }
 
@@ -165,6 +169,7 @@ impl Host {
         if table.placement.number == placement.number {
             table.placement.stage = stage;
         }
+        self.watches.changed.notify_one();
     }
 
     async fn await_settled(&self, rival: &Participant, placement: u64) {

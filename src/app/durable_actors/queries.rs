@@ -191,7 +191,7 @@ impl Host {
     }
 
     /// Fails unless this node's store is that of the hosts.
-    async fn check_store(&self) -> Result<(), String> {
+    pub(super) async fn check_store(&self) -> Result<(), String> {
         let me = &self.shared().context.name;
         if !self.monitor.is_identified() {
             self.monitor.identify().await.map_err(|unfit| unfit.describe(me))?;

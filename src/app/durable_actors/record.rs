@@ -63,6 +63,15 @@ impl OldState {
         encodings.any(|again| value::contains(&again, &self.state))
     }
 
+    /// Returns a state of which [`OldState::decode`] may drop any field.
+    pub(super) fn from_parts(version: u16, state: Bytes) -> Self {
+        Self { version, fields: Fields::default(), state }
+    }
+
+    pub(super) fn without_fields(self) -> Self {
+        Self::from_parts(self.version, self.state)
+    }
+
     /// Returns the encoded value.
     pub(super) fn encoded(&self) -> &Bytes {
         &self.state

@@ -75,6 +75,8 @@ impl Host {
         let now = self.shared().context.uptime();
         let late = self.backlog().report(now);
         let mut report = self.monitor.report(now, late);
+        report.watched_actors = self.watches.actors() as u64;
+        report.watchers = self.watches.streams();
         let neighbours = self.neighbours();
         report.second_cluster = neighbours.second_cluster(now, self.home.has_shared_stores);
         report.old_snapshot = neighbours.old_snapshot(now);

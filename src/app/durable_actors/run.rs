@@ -150,8 +150,10 @@ impl InUse {
         let Round { expected, change, calls } = round;
         let spans = round_spans(&calls, change.is_some());
         let span = spans.first().cloned().unwrap_or_else(Span::none);
+        let tenure = self.host.tenure_if_watched(&self.key);
         let result = self.host.monitor.commit(&self.id, expected, change.as_deref()).instrument(span).await;
         drop(spans);
+        self.host.tell_watchers(&self.key, tenure, expected, change.as_deref(), &result);
         self.host.monitor.record_round(&self.id, change.is_some(), result.as_ref().err());
         match result {
             Ok(committed) => {

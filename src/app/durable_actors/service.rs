@@ -69,6 +69,7 @@ impl Service for DurableType {
         let handlers = serve(handlers, service, &self.link, Host::on_discard_many);
         let handlers = serve(handlers, service, &self.link, Host::on_describe);
         let handlers = serve(handlers, service, &self.link, Host::on_read_state);
+        let handlers = serve(handlers, service, &self.link, Host::on_poll);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
         let handlers = serve(handlers, service, &self.link, Host::on_settled);
         let handlers = serve(handlers, service, &self.link, Host::on_offer);
@@ -89,6 +90,7 @@ impl Service for DurableType {
                 host.keep_announcing(),
                 host.keep_polling(),
                 host.keep_pruning(),
+                host.keep_serving_watchers(),
                 host.keep_measuring_queues(),
                 host.keep_expiring_outcomes(),
                 host.keep_watching_neighbours(),

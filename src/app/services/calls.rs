@@ -92,8 +92,28 @@ pub(crate) async fn send<C: Call>(
     when_full: WhenFull,
 ) -> Result<C::Reply, BoxError> {
     let call = ServiceCall { path: path::<C>(to.service, to.version), key: key.clone(), body: encode(call) };
-    let reply = exchange(shared, to.node, call, C::METHOD, timeout, when_full).await?;
-    Ok(ciborium::from_reader::<Result<C::Reply, String>, _>(&reply[..])??)
+    decode_reply::<C>(&exchange(shared, to.node, call, C::METHOD, timeout, when_full).await?)
+}
+
+/// Like [`send`], but returns `None` instead of using a relay. The caller has to notice the receiver's death.
+pub(crate) async fn send_directly<C: Call>(
+    shared: &Shared,
+    to: Address<'_>,
+    key: &Key,
+    call: &C,
+    timeout: Duration,
+) -> Option<Result<C::Reply, BoxError>> {
+    let call = ServiceCall { path: path::<C>(to.service, to.version), key: key.clone(), body: encode(call) };
+    let mut replies = service::start(shared, to.node, call).await?;
+    let reply = async {
+        let reply = tokio::time::timeout(timeout, replies.next()).await.map_err(|_| AttemptError::Timeout)?;
+        decode_reply::<C>(&reply.ok_or("the reply is empty")??)
+    };
+    Some(reply.await)
+}
+
+fn decode_reply<C: Call>(reply: &[u8]) -> Result<C::Reply, BoxError> {
+    Ok(ciborium::from_reader::<Result<C::Reply, String>, _>(reply)??)
 }
 
 fn exchange<'a>(

@@ -53,6 +53,8 @@ impl Capability<'static> {
     pub(crate) const STORES: Self = Self("stores");
     /// Delivers the messages and timers of durable actors, and knows idempotency keys. Only a node with services announces it.
     pub(crate) const MESSAGES: Self = Self("messages");
+    /// Parks the polls of those who watch a durable actor. Only a node with services announces it.
+    pub(crate) const WATCHES: Self = Self("watches");
     /// Understands the two that follow, and leaves an [absent](super::Absences) member out of its groups.
     pub(crate) const ABSENCES: Self = Self("absences");
     /// See [`Member::is_aside`](super::Member::is_aside). This changes while the node runs.

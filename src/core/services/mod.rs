@@ -10,6 +10,7 @@
 //! | `change`, `message_tables` | what a save writes, and what a store makes of it |
 //! | `poll`, `deliveries` | which of their messages are looked for, and delivered next |
 //! | `attempts` | which attempts are recorded, so that a crash counts as their failure |
+//! | `watches` | when the watchers of a durable actor are answered, and when its store is read for them |
 //! | `reach` | whether a message can be delivered at all |
 //! | `stores` | which nodes have a store that may be used |
 //! | `neighbours` | whether a second cluster or an old snapshot uses that store too |
@@ -43,6 +44,7 @@ mod silence;
 pub(crate) mod statistics;
 mod stores;
 mod usage;
+pub(crate) mod watches;
 
 pub use self::usage::CacheUsage;
 pub(crate) use self::{

@@ -95,6 +95,9 @@ pub(crate) struct DurableReport {
     pub(crate) suspect: Option<StuckMessage>,
     /// The other types that have overdue work in this one's store, but no host. Each has the age of some of that.
     pub(crate) unhosted: Vec<(String, Duration)>,
+    pub(crate) watched_actors: u64,
+    /// The streams of all nodes that watch those.
+    pub(crate) watchers: u64,
     pub(crate) second_cluster: Option<SecondCluster>,
     pub(crate) old_snapshot: Option<OldSnapshot>,
 }

@@ -65,6 +65,8 @@ const DURABLE: &[Metric<DurableReport>] = &[
     ("actor_stuck_messages", Gauge, "Messages and timers that have been failing for 5 s", |it| {
         it.stuck_messages as f64
     }),
+    ("actor_watched", Gauge, "Actors of this host that are being watched", |it| it.watched_actors as f64),
+    ("actor_watchers", Gauge, "Streams on any node that watch the actors of this host", |it| it.watchers as f64),
     ("actor_saves", Counter, "Successful writes of durable actors", |it| it.saves as f64),
     ("actor_conflicts", Counter, "Saves and reads that found a change by another node", |it| it.conflicts as f64),
     ("actor_store_errors", Counter, "Loads and saves that failed for another reason", |it| it.store_errors as f64),

@@ -14,6 +14,15 @@ pub(crate) struct ServiceCall {
     pub(crate) body: Bytes,
 }
 
+impl ServiceCall {
+    /// The method of the calls that wait for a change. Their service limits them, so they take no permit of ordinary calls.
+    pub(crate) const LONG_POLL: &str = "watch";
+
+    pub(crate) fn is_long_poll(&self) -> bool {
+        self.path.rsplit_once('/').is_some_and(|(_, method)| method == Self::LONG_POLL)
+    }
+}
+
 /// Identifies a call within its connection and direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CallId(pub(crate) u64);

@@ -1,7 +1,7 @@
 //! What the rest of a node needs to know about the application's actors and caches.
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, Weak,
@@ -29,6 +29,10 @@ pub(crate) const REPORT_SLICE_ACTORS: usize = 1_024;
 /// How many of this node's requests may queue at members of release 0.4.0 beyond one per actor: in total, and for one actor.
 const QUEUED_REQUESTS_MAX: usize = 128;
 const QUEUED_PER_ACTOR_MAX: usize = 32;
+const WATCH_REQUESTS_MAX: usize = 32;
+
+/// What this node's streams of a durable actor share, by its type's name, its key and the Rust type of its state.
+type Subscriptions = BTreeMap<(&'static str, Key, TypeId), Weak<dyn Any + Send + Sync>>;
 
 /// The state that all services of one node share.
 pub(crate) struct ServiceState {
@@ -55,6 +59,9 @@ pub(crate) struct ServiceState {
     pub(crate) actor_groups: Mutex<BTreeMap<(&'static str, u16), Arc<Group>>>,
     /// Limits the requests that queue at other nodes, by actor type and key.
     pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
+    /// Limits the requests for watched states that cannot be parked, since each counts as a call at its host.
+    pub(crate) watch_requests: Semaphore,
+    subscriptions: Mutex<Subscriptions>,
     absences: Mutex<Absences>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
     stores: Mutex<BTreeMap<&'static str, StoreReport>>,
@@ -90,6 +97,8 @@ impl Default for ServiceState {
             is_newcomer: AtomicBool::new(false),
             idle_types: Mutex::default(),
             actor_groups: Mutex::default(),
+            watch_requests: Semaphore::new(WATCH_REQUESTS_MAX),
+            subscriptions: Mutex::default(),
             absences: Mutex::default(),
             caches: Mutex::default(),
             actor_requests: KeyedWindow::new(QUEUED_REQUESTS_MAX, QUEUED_PER_ACTOR_MAX),
@@ -98,6 +107,10 @@ impl Default for ServiceState {
 }
 
 impl ServiceState {
+    pub(crate) fn subscriptions(&self) -> MutexGuard<'_, Subscriptions> {
+        self.subscriptions.lock().expect("no panic under this lock")
+    }
+
     /// Returns what the node announces about its services now.
     pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
         let idle_types = self.idle_types.lock().expect("no panic under this lock").clone();

@@ -1,0 +1,117 @@
+//! The actors of the chat: a room, and a bot that answers slowly without holding it up.
+
+use std::{collections::VecDeque, time::Duration};
+
+use datad_gossip::{durable, durable_actors::Context};
+use serde::{Deserialize, Serialize};
+
+/// Each post saves the whole state, so that has to stay small.
+const LINES_MAX: usize = 100;
+const TEXT_BYTES_MAX: usize = 2_000;
+const BOT: &str = "bot";
+const WORD_TIME: Duration = Duration::from_millis(300);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Room {
+    lines: VecDeque<Line>,
+    last_number: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Line {
+    number: u64,
+    author: String,
+    text: String,
+    /// The only other user who sees it, after `/tell NAME`.
+    recipient: Option<String>,
+}
+
+/// What one user sees of a line.
+#[derive(Serialize)]
+pub(crate) struct LineView {
+    author: String,
+    text: String,
+    is_private: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TooLong {
+    pub(crate) bytes_max: usize,
+}
+
+#[durable(name = "room", id = ())]
+impl Room {
+    pub(crate) async fn post(
+        &mut self,
+        context: &Context,
+        author: String,
+        text: String,
+    ) -> anyhow::Result<Result<(), TooLong>> {
+        if author.len() + text.len() > TEXT_BYTES_MAX {
+            return Ok(Err(TooLong { bytes_max: TEXT_BYTES_MAX }));
+        }
+        match text.strip_prefix("/tell ").and_then(|rest| rest.split_once(' ')) {
+            Some((recipient, secret)) => self.add(author, secret.to_owned(), Some(recipient.to_owned())),
+            None => self.add(author, text.clone(), None),
+        }
+        if let Some(question) = text.strip_prefix("@bot ") {
+            self.add(BOT.to_owned(), String::new(), None);
+            context.to::<Bot>(&self.last_number).answer(question.to_owned())?;
+        }
+        Ok(Ok(()))
+    }
+
+    async fn add_word(&mut self, line: u64, word: String) {
+        if let Some(line) = self.lines.iter_mut().find(|other| other.number == line) {
+            line.text += &word;
+            line.text.push(' ');
+        }
+    }
+}
+
+impl Room {
+    /// Returns the lines that `user` may read.
+    pub(crate) fn view_for(&self, user: &str) -> Vec<LineView> {
+        let is_visible =
+            |line: &&Line| line.author == user || line.recipient.as_deref().is_none_or(|name| name == user);
+        let view = |line: &Line| LineView {
+            author: line.author.clone(),
+            text: line.text.clone(),
+            is_private: line.recipient.is_some(),
+        };
+        self.lines.iter().filter(is_visible).map(view).collect()
+    }
+
+    fn add(&mut self, author: String, text: String, recipient: Option<String>) {
+        self.last_number += 1;
+        self.lines.push_back(Line { number: self.last_number, author, text, recipient });
+        if self.lines.len() > LINES_MAX {
+            self.lines.pop_front();
+        }
+    }
+}
+
+/// Writes the line whose number is its id. It stands for a language model, and only turns the question around.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Bot {
+    /// The words that are left, the next one last.
+    words: Vec<String>,
+}
+
+#[durable(name = "bot", id = u64)]
+impl Bot {
+    async fn answer(&mut self, context: &Context, question: String) -> anyhow::Result<()> {
+        self.words = question.split_whitespace().chain(["Backwards:"]).map(str::to_owned).collect();
+        Ok(context.timer::<Self>("next", WORD_TIME).say_next()?)
+    }
+
+    /// Each word is a save of its own, so another node continues the answer after a crash.
+    async fn say_next(&mut self, context: &Context) -> anyhow::Result<()> {
+        let Some(word) = self.words.pop() else {
+            context.delete();
+            return Ok(());
+        };
+        context.to::<Room>(&()).add_word(context.id()?, word)?;
+        Ok(context.timer::<Self>("next", WORD_TIME).say_next()?)
+    }
+}

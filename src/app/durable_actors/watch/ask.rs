@@ -1,0 +1,117 @@
+//! Asks an actor's host for its state once. A poll is parked only on a direct connection, because a relay has few streams.
+
+use std::time::Duration;
+
+use super::messages::{PollReply, PollState};
+use crate::{
+    app::{
+        durable_actors::{
+            queries::{ReadState, StateRow},
+            record::OldState,
+        },
+        key_actors::{Protocol, group},
+        services::calls::{self, Address, WhenFull},
+    },
+    client::Client,
+    core::{
+        membership::Capability,
+        services::watches::{ACTORS_MAX, Answer, POLLS_MAX, Question},
+    },
+    key::{Key, NodeName},
+};
+
+/// One watched actor, as its node asks for it.
+pub(super) struct Target {
+    pub(super) client: Client,
+    pub(super) protocol: &'static Protocol,
+    pub(super) key: Key,
+}
+
+/// A host's confirmation of a version.
+pub(super) struct Confirmation {
+    pub(super) version: u64,
+    /// `None` if the node has that state.
+    pub(super) state: Option<Saved>,
+    pub(super) route: Route,
+    /// How many actors are watched at the host.
+    pub(super) watched: usize,
+}
+
+/// A state in one of two encodings.
+#[derive(PartialEq, Eq)]
+pub(super) enum Saved {
+    Record(Option<bytes::Bytes>),
+    /// The version of its type and its value, from a host of release 0.6.0.
+    Listed(Option<(u16, bytes::Bytes)>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// The next poll can follow at once.
+    Parking,
+    Repeated,
+}
+
+pub(super) enum Unconfirmed {
+    /// Another host, or this one after a pause, may answer.
+    Retry(String),
+    Full(String),
+}
+
+impl Target {
+    pub(super) fn host(&self) -> Option<NodeName> {
+        group(self.protocol, &self.client).hosts(&self.key).next().cloned()
+    }
+
+    pub(super) async fn ask(
+        &self,
+        node: &NodeName,
+        question: Question,
+        limit: Duration,
+    ) -> Result<Confirmation, Unconfirmed> {
+        let shared = self.client.shared();
+        let service = self.protocol.service_id();
+        let to = Address { node, service: &service.name, version: service.version };
+        let failed = |reason: &dyn std::fmt::Display| Unconfirmed::Retry(format!("{node}: {reason}"));
+        let can_park = self.client.view().supports(node, Capability::WATCHES);
+        if can_park && let Some(reply) = calls::send_directly(shared, to, &self.key, &PollState(question), limit).await
+        {
+            return confirmation(node, reply.map_err(|error| failed(&error))?, Route::Parking);
+        }
+        let _permit = shared.context.services.watch_requests.acquire().await;
+        if can_park {
+            let poll = PollState(Question { is_fresh: true, ..question });
+            let reply = calls::send(shared, to, &self.key, &poll, limit, WhenFull::Wait).await;
+            return confirmation(node, reply.map_err(|error| failed(&error))?, Route::Repeated);
+        }
+        let reply = calls::send(shared, to, &self.key, &ReadState, limit, WhenFull::Wait).await;
+        let StateRow { version, state, .. } = reply.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        let state = (question.version != Some(version)).then_some(Saved::Listed(state));
+        Ok(Confirmation { version, state, route: Route::Repeated, watched: 0 })
+    }
+}
+
+impl Saved {
+    /// Returns the state without the list of its fields, so that a type may drop those that it lacks.
+    pub(super) fn parse(&self) -> anyhow::Result<Option<OldState>> {
+        Ok(match self {
+            Self::Record(record) => record.as_deref().map(OldState::parse).transpose()?.map(OldState::without_fields),
+            Self::Listed(listed) => listed.clone().map(|(version, state)| OldState::from_parts(version, state)),
+        })
+    }
+}
+
+fn confirmation(node: &NodeName, reply: PollReply, route: Route) -> Result<Confirmation, Unconfirmed> {
+    let PollReply { answer, watched } = reply;
+    match answer {
+        Answer::State { version, record } => {
+            Ok(Confirmation { version, state: Some(Saved::Record(record)), route, watched })
+        }
+        Answer::Unchanged { version } => Ok(Confirmation { version, state: None, route, watched }),
+        Answer::Failed(reason) => Err(Unconfirmed::Retry(format!("{node} cannot read the store: {reason}"))),
+        Answer::Departing => Err(Unconfirmed::Retry(format!("{node} is stopping"))),
+        Answer::Full => Err(Unconfirmed::Full(format!(
+            "{node} has reached its limit of {ACTORS_MAX} watched actors or {POLLS_MAX} polls for this type; add hosts"
+        ))),
+    }
+}

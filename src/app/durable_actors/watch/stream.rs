@@ -1,0 +1,132 @@
+//! The stream of an actor's saved states.
+
+use std::{
+    any::TypeId,
+    cmp::Ordering,
+    fmt,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures::{
+    Stream, StreamExt,
+    stream::{self, BoxStream},
+};
+
+use super::{
+    ask::Target,
+    error::WatchError,
+    subscription::{AnyState, Item, StateCodec, Subscriber},
+};
+use crate::{
+    app::{
+        durable_actors::{
+            definition::{Durable, protocol},
+            handle::DurableHandle,
+            record::OldState,
+        },
+        encoding::digest::is_equivalent,
+        key_actors::Protocol,
+        services::deadlock,
+    },
+    client::Client,
+    key::Key,
+};
+
+const IN_HANDLER: &str =
+    "a handler or a loader cannot watch, since that could deadlock unseen; have the actor send a message instead";
+
+/// The saved states of a durable actor, from [`DurableHandle::watch`]. See the [guide](crate::guide::watching) for the guarantees.
+///
+/// A slow consumer skips to the newest state. The stream goes on after an error, unless that is [`WatchError::Invalid`], and ends with
+/// its node.
+#[must_use = "a stream does nothing unless it is polled"]
+pub struct Watch<D> {
+    handle: DurableHandle<D>,
+    items: BoxStream<'static, Item>,
+    is_refused: bool,
+}
+
+impl<D: Durable + Sync> DurableHandle<D> {
+    /// Returns a stream of the actor's saved states. Its first item reflects every call that has returned by now. It starts no actor.
+    pub fn watch(&self) -> Watch<D> {
+        let codec = StateCodec { type_id: TypeId::of::<D>(), decode: decode::<D>, is_same: is_same::<D> };
+        Watch {
+            items: subscribe(&self.client, protocol::<D>(), &self.key, codec),
+            handle: self.clone(),
+            is_refused: false,
+        }
+    }
+}
+
+impl<D: Durable + Sync> Watch<D> {
+    /// Waits for a state that satisfies `predicate`, beginning with one that reflects every call that has returned by now. It waits on
+    /// through errors that [can pass](WatchError::can_pass), so give it a timeout if you need one.
+    ///
+    /// # Errors
+    /// Any other [`WatchError`].
+    pub async fn wait_for(&mut self, mut predicate: impl FnMut(&D) -> bool) -> Result<Arc<D>, WatchError> {
+        // The former stream keeps the node's subscription until the new one has joined it.
+        let _former = std::mem::replace(self, self.handle.watch());
+        loop {
+            match self.next().await.ok_or(WatchError::Stopped)? {
+                Ok(state) if predicate(&state) => return Ok(state),
+                Err(error) if !error.can_pass() => return Err(error),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl<D: Durable + Sync> Stream for Watch<D> {
+    type Item = Result<Arc<D>, WatchError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if deadlock::is_in_task() && !std::mem::replace(&mut self.is_refused, true) {
+            self.items = stream::iter([Err(WatchError::Invalid(IN_HANDLER.to_owned()))]).boxed();
+        }
+        let typed = |state: AnyState| state.downcast().expect("a subscription has one type");
+        self.items.poll_next_unpin(context).map_ok(typed)
+    }
+}
+
+impl<D> fmt::Debug for Watch<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Watch").field(&self.handle.key).finish()
+    }
+}
+
+/// Returns a stream that subscribes when it is first polled.
+fn subscribe(
+    client: &Client,
+    protocol: &'static Protocol,
+    key: &Result<Key, String>,
+    codec: StateCodec,
+) -> BoxStream<'static, Item> {
+    let key = match key {
+        Ok(key) => key.clone(),
+        Err(reason) => return stream::iter([Err(WatchError::Invalid(reason.clone()))]).boxed(),
+    };
+    let target = Target { client: client.clone(), protocol, key };
+    let subscribed = stream::once(async move { Subscriber::join(target, codec) });
+    let items = |subscriber| stream::unfold(subscriber, async |mut it: Subscriber| Some((it.next().await?, it)));
+    subscribed.flat_map(items).boxed()
+}
+
+/// Decodes a state as a load does, but drops the fields that `D` lacks.
+fn decode<D: Durable + Sync>(saved: Option<OldState>) -> anyhow::Result<AnyState> {
+    let Some(saved) = saved else { return Ok(Arc::new(D::default())) };
+    let state: D = match saved.version().cmp(&D::VERSION) {
+        Ordering::Less => D::migrate(&saved)?,
+        Ordering::Equal => saved.decode_lossy()?,
+        Ordering::Greater => {
+            anyhow::bail!("it has version {}, but this node knows only {}", saved.version(), D::VERSION)
+        }
+    };
+    Ok(Arc::new(state))
+}
+
+fn is_same<D: Durable>(first: &AnyState, second: &AnyState) -> bool {
+    first.downcast_ref::<D>().zip(second.downcast_ref()).is_some_and(|(first, second)| is_equivalent(first, second))
+}
