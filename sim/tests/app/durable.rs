@@ -183,9 +183,19 @@ fn a_new_host_waits_for_the_handlers_and_saves_of_the_old_one() {
 
 #[test]
 fn slow_messages_that_fail_hold_up_neither_calls_nor_other_senders() {
-    passes(bank("lasts = '60s'", async |bank, env| {
+    fail_slowly(1);
+}
+
+#[test]
+fn slow_retries_with_messages_behind_them_hold_up_no_other_sender() {
+    fail_slowly(2);
+}
+
+fn fail_slowly(messages_per_sender: usize) {
+    passes(bank("lasts = '60s'", async move |bank, env| {
         let second = Duration::from_secs(1);
-        for result in join_all((1..=20).map(|id| bank.ask(id, Request::Send(Request::Fail(second).into())))).await {
+        let senders = (1..=20).cycle().take(20 * messages_per_sender);
+        for result in join_all(senders.map(|id| bank.ask(id, Request::Send(Request::Fail(second).into())))).await {
             result.unwrap();
         }
         at(env, 8).await;

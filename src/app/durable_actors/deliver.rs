@@ -50,6 +50,7 @@ const ERROR_CHARACTERS_MAX: usize = 1_000;
 struct Courier<'a> {
     host: &'a Arc<Host>,
     instance: &'a InUse,
+    delivery: &'a Delivery,
     queue: &'a QueueId,
     lane: Lane,
     /// The record that may be in the store.
@@ -90,6 +91,7 @@ impl Host {
         let mut courier = Courier {
             host: self,
             instance: &instance,
+            delivery,
             queue,
             lane: *lane,
             record: None,
@@ -126,7 +128,7 @@ impl Host {
         let error = unlike_a_note(error);
         let QueueId { actor, id, name: from } = queue;
         self.meter.record_message_error(key, &error);
-        self.deliveries().failed(key, context.uptime() + retry_in);
+        self.deliveries().failed(key, from, context.uptime() + retry_in);
         self.backlog().failed(context.uptime(), key, from, &FailedAttempt { row: &row, error: &error, took, retry_in });
         let failures = row.failures.saturating_add(1);
         let text = "a message or a timer has failed, and will be retried";
@@ -154,6 +156,9 @@ impl<'a> Courier<'a> {
         if oldest.failures > 0 {
             self.lane = Lane::Retries;
             self.host.deliveries().presume_failing(self.host.shared().context.uptime(), &self.instance.key);
+            if self.host.deliveries().move_to_retries(self.delivery) {
+                return End::Idle;
+            }
         }
         let reading = match reading {
             Ok(reading) => reading,

@@ -68,6 +68,8 @@ pub(crate) struct Delivery {
     pub(crate) queue: String,
     pub(crate) lane: Lane,
     pool: Pool,
+    /// The turn of its lane that it has used.
+    ticket: u64,
 }
 
 /// The queues of one type that may have a due message.
@@ -114,7 +116,7 @@ struct Waiting {
 impl Lane {
     const ALL: [Self; 3] = [Self::Timers, Self::Messages, Self::Retries];
 
-    /// Returns the lane of an entry of the poll. That cannot tell the retry of a timer.
+    /// Returns the lane of an entry of the poll. That cannot tell the retry of a timer, or of a message with others behind it.
     pub(crate) fn of(queue: &str, due_ms: u64) -> Self {
         if queue.starts_with(QueueId::TIMER_PREFIX) {
             Self::Timers
@@ -161,12 +163,30 @@ impl Deliveries {
     pub(crate) fn start(&mut self) -> Option<Delivery> {
         let open = Pool::ALL.into_iter().filter(|pool| self.is_open(*pool));
         let candidates = open.filter_map(|pool| Some((self.ready[pool.index()].first_key_value()?, pool)));
-        let ((_, (key, lane)), pool) = candidates.min_by_key(|((ticket, _), _)| **ticket)?;
+        let ((&ticket, (key, lane)), pool) = candidates.min_by_key(|((ticket, _), _)| **ticket)?;
         let key = key.clone();
         let lane = *lane;
         self.running[pool.index()] += 1;
         let queue = self.update(&key, |actor, room| actor.start(lane, room));
-        Some(Delivery { key, queue, lane, pool })
+        Some(Delivery { key, queue, lane, pool, ticket })
+    }
+
+    /// Moves a queue that has turned out to be a retry to that lane, and gives its turn to the next queue of its former one.
+    /// Returns false if it should run now, because it holds up none there, or because the retries are full.
+    pub(crate) fn move_to_retries(&mut self, delivery: &Delivery) -> bool {
+        let Delivery { key, queue, lane, ticket, .. } = delivery;
+        if *lane == Lane::Retries || self.is_full(key, Lane::Retries) {
+            return false;
+        }
+        self.update(key, |actor, _| {
+            let waiting = &mut actor.lanes[*lane as usize];
+            if waiting.names.is_empty() {
+                return false;
+            }
+            waiting.ticket = *ticket;
+            actor.woken.insert(queue.clone(), Lane::Retries);
+            true
+        })
     }
 
     pub(crate) fn finished(&mut self, now: Duration, delivery: Delivery) {
@@ -196,8 +216,13 @@ impl Deliveries {
         }
     }
 
-    /// Records that an attempt has failed, and when it is retried.
-    pub(crate) fn failed(&mut self, key: &Key, retry_at: Duration) {
+    /// Records that an attempt has failed, and when it is retried. The wake-ups during the attempt are void.
+    pub(crate) fn failed(&mut self, key: &Key, queue: &str, retry_at: Duration) {
+        self.update(key, |actor, _| actor.woken.remove(queue));
+        self.set_failing(key, retry_at);
+    }
+
+    fn set_failing(&mut self, key: &Key, retry_at: Duration) {
         self.update(key, |actor, room| {
             actor.set_pace(Pace::Failing, room);
             actor.remember(retry_at);
@@ -208,7 +233,7 @@ impl Deliveries {
     pub(crate) fn presume_failing(&mut self, now: Duration, key: &Key) {
         let remembered = self.remembered.get(key).map(|(pace, _)| *pace);
         if remembered.unwrap_or_else(|| self.pace(key)) == Pace::Unknown {
-            self.failed(key, now);
+            self.set_failing(key, now);
         }
     }
 

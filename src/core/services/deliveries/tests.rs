@@ -44,7 +44,7 @@ fn only_an_actor_whose_handlers_succeed_quickly_runs_several_deliveries() {
     assert_eq!(further(|deliveries| deliveries.succeeded(&key(0), QUICK)), RUNNING_PER_ACTOR_MAX - 1);
     assert_eq!(further(|deliveries| deliveries.succeeded(&key(0), SLOW_AFTER)), 0);
     assert_eq!(further(|deliveries| deliveries.slowed(&key(0))), 0);
-    assert_eq!(further(|deliveries| deliveries.failed(&key(0), NOW)), 0);
+    assert_eq!(further(|deliveries| deliveries.failed(&key(0), "", NOW)), 0);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn hanging_actors_leave_the_table_to_a_burst_for_a_healthy_one() {
 #[test]
 fn the_lanes_of_a_failing_actor_take_turns() {
     let deliveries = &mut Deliveries::default();
-    deliveries.failed(&key(0), NOW);
+    deliveries.failed(&key(0), "", NOW);
     for lane in Lane::ALL {
         wake(deliveries, 0, lane, 5);
     }
@@ -87,7 +87,7 @@ fn the_lanes_of_a_failing_actor_take_turns() {
 fn failing_actors_get_half_of_the_host_and_timers_wait_for_no_message() {
     let deliveries = &mut Deliveries::default();
     for actor in 0..RUNNING_MAX {
-        deliveries.failed(&key(actor), NOW);
+        deliveries.failed(&key(actor), "", NOW);
         wake(deliveries, actor, Lane::Messages, 1);
     }
     assert_eq!(start_all(deliveries).len(), RUNNING_MAX / 2);
@@ -106,7 +106,7 @@ fn a_failure_is_remembered_until_its_retry_is_overdue() {
     let retry_at = Duration::from_secs(3_600);
     for (now, lane) in [(retry_at, Lane::Retries), (retry_at + REMEMBERED_FOR, Lane::Messages)] {
         let deliveries = &mut Deliveries::default();
-        deliveries.failed(&key(0), retry_at);
+        deliveries.failed(&key(0), "", retry_at);
         deliveries.prune(now);
         wake(deliveries, 0, Lane::Messages, 1);
         assert_eq!(deliveries.lane_at_host(&key(0), Lane::Messages), lane);
@@ -136,4 +136,38 @@ fn a_named_delay_is_kept_within_its_bounds() {
     let named = [Duration::ZERO, Duration::from_secs(7), Duration::MAX];
     let delays = named.map(|delay| retry_delay(9, BACKOFF_MAX, Some(delay), 0.5).as_millis());
     assert_eq!(delays, [250, 7_000, 86_400_000]);
+}
+
+#[test]
+fn a_wake_up_during_a_failed_attempt_is_void() {
+    let deliveries = &mut Deliveries::default();
+    wake(deliveries, 0, Lane::Messages, 1);
+    let delivery = deliveries.start().unwrap();
+    wake(deliveries, 0, Lane::Messages, 1);
+    deliveries.failed(&key(0), &delivery.queue, NOW);
+    deliveries.finished(NOW, delivery);
+    assert_eq!(deliveries.start(), None);
+}
+
+#[test]
+fn retries_that_the_poll_cannot_tell_cost_their_lane_no_turn() {
+    let deliveries = &mut Deliveries::default();
+    wake(deliveries, 0, Lane::Timers, 10);
+    wake(deliveries, 0, Lane::Retries, 10);
+    for number in 0..10 {
+        let delivery = deliveries.start().unwrap();
+        assert_eq!(delivery.queue, format!("Timers/{number}"));
+        assert_eq!(deliveries.move_to_retries(&delivery), number < 9);
+        deliveries.finished(NOW, delivery);
+    }
+    assert_eq!((deliveries.waiting(&key(0)), deliveries.start().unwrap().lane), (19, Lane::Retries));
+}
+
+#[test]
+fn a_retry_runs_in_another_lane_if_its_own_is_full() {
+    let deliveries = &mut Deliveries::default();
+    wake(deliveries, 0, Lane::Timers, 2);
+    wake(deliveries, 0, Lane::Retries, 2_000);
+    let delivery = deliveries.start().unwrap();
+    assert!(!deliveries.move_to_retries(&delivery));
 }
