@@ -36,6 +36,10 @@ impl InUse {
     }
 
     async fn run(self, turn: Turn, job: Job, running: oneshot::Sender<()>, port: oneshot::Sender<Response>) {
+        // The tasks of a killed node end one by one, and pass their turns and permits on.
+        if !self.host.shared().context.is_running() {
+            return;
+        }
         let first = self.handle(turn, job, port).await;
         drop(running);
         // The next handler runs beside these rounds, because it may wait for one of their replies.
