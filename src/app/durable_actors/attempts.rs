@@ -89,9 +89,12 @@ impl Host {
             sleep(RETRY_INTERVAL).await;
         }
         let Ok(store) = self.monitor.messages() else { return Ok(()) };
-        let Some(clock) = self.store_time().await? else { return Ok(()) };
         let rows =
             self.monitor.request(store.unended_attempts(self.name(), whole_ms(BACKOFF_MAX), SUSPECTS_MAX)).await?;
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let Some(clock) = self.store_time().await? else { return Ok(()) };
         let group = self.group();
         for (queue, row) in rows.iter().filter(|(_, row)| !is_noted_by(row, self.process_name())) {
             if let Some(key) = Key::escape(&queue.id).ok().filter(|key| self.is_here(&group, key)) {
