@@ -166,10 +166,12 @@
     allow(dead_code, unreachable_pub, unused_imports)
 )]
 
+// This is first, because rustdoc lists the methods of `Client` in the order of the modules.
+mod app;
+
 mod actors;
 pub mod admin;
 pub mod api;
-mod app;
 mod client;
 pub mod config;
 mod core;

@@ -170,6 +170,7 @@ pub struct DurableFigures {
     pub watchers: u64,
 }
 
+/// # Figures of caches and actors
 impl Client {
     /// Asks all members for the figures of their caches and actor types, which takes up to three seconds. They include the
     /// application's ids and errors.

@@ -12,10 +12,13 @@
 //!
 //! Each imports only those above it. `encoding` imports nothing of the node, because providers use it for their messages.
 
+// These are first, because rustdoc lists the methods of `Client` in the order of the modules.
 pub(crate) mod cache;
 pub mod durable_actors;
+pub mod methods;
+
+pub(crate) mod key_actors;
+
 pub(crate) mod encoding;
 pub(crate) mod inspect;
-pub(crate) mod key_actors;
-pub mod methods;
 pub(crate) mod services;

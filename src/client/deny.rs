@@ -17,6 +17,7 @@ use crate::{
     runtime::{Shared, denials::rule_for, ports::registry::Which},
 };
 
+/// # Deny rules
 impl Client {
     /// Makes every node refuse matching requests with [`RouteError::Denied`](crate::RouteError::Denied), even for held and pinned keys.
     /// `pattern` is a key, a pattern as for [`pin`](Self::pin), or in a mirror `npm/demo@1.0.1` or `oci/team/app:1.2`. Case is ignored.

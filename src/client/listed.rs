@@ -49,6 +49,7 @@ pub struct KeyEntry {
     pub bytes: Option<u64>,
 }
 
+/// # Keys by their condition
 impl Client {
     /// Returns the first `limit` keys with `prefix` that meet `condition`, in order. It may scan all known keys, and
     /// queries other nodes for reasons and sizes. Cancel safe.

@@ -105,6 +105,7 @@ impl MessageError {
 /// One node's reply to a message.
 pub type Replied<M> = Result<<M as Message>::Reply, MessageError>;
 
+/// # Messages to providers
 impl Client {
     /// Sends `message` to the [handler](crate::provider::Handlers) on a holder of `key`, preferring this node. A key
     /// that no node holds is fetched first, within the [request timeout](crate::config::NodeConfig::request_patience).

@@ -87,6 +87,7 @@ pub(crate) trait Observer: Send + Sync {
     async fn leave(self: Box<Self>);
 }
 
+/// # This handle
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, observer: None, key_of: None, barrier: Barrier::default() }
@@ -122,7 +123,10 @@ impl Client {
             observer.leave().await;
         }
     }
+}
 
+/// # Members, and the keys that they hold
+impl Client {
     /// Returns a snapshot of the members and the ring.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
@@ -211,7 +215,10 @@ impl Client {
         self.shared.ports.membership.remove(name.clone()).await.map_err(|_| RemoveError::Stopping)??;
         Ok(RemovedMember { node: name.clone(), only_there: sole.get(name).copied().unwrap_or(0) })
     }
+}
 
+/// # Updating, pinning and forgetting keys
+impl Client {
     /// Updates every replica of `key`: one holder fetches from the origin, regardless of cached failures, and the
     /// others copy from it. If no node holds the key, its first owner fetches it. Returns each node's result.
     /// For a package of a mirror, it updates all held indexes, tags and variants, and ends the cached absence of others.
@@ -302,6 +309,11 @@ impl Client {
         broadcast_intent::write(&self.shared.as_ref().into(), key.clone(), Intent::Unpin).await
     }
 
+    /// Returns all pinned keys and patterns, in order.
+    pub async fn pins(&self) -> Vec<Pin> {
+        self.shared.ports.catalog.pins().await.unwrap_or_default()
+    }
+
     /// Unpins `key` and its [children](Client::children), and deletes all their copies. A member that is down deletes
     /// its copies when it returns. A later request fetches the key again. Like [`Client::pin`], this returns when the
     /// change is durable; the copies are deleted shortly after. A cached "not found" ends too. Here `?` is an ordinary
@@ -352,7 +364,10 @@ impl Client {
         let replies = futures::future::join_all(owners.iter().map(|owner| activity::at(&parts, owner, key))).await;
         replies.into_iter().flatten().any(|activity| activity.failed)
     }
+}
 
+/// # Changing the cluster
+impl Client {
     /// Applies the reloadable settings of `config`: `refresh`, `drop_deleted`, `upstreams` and
     /// `repair_bytes_per_second`. New limits also apply to queued work.
     ///
@@ -472,7 +487,10 @@ impl Client {
     pub(crate) fn has_pin(&self, key: &Key) -> bool {
         self.shared.lookup.policy.standing(key).pinned.is_some()
     }
+}
 
+/// # Events
+impl Client {
     /// Streams the events of all nodes, starting `since` ago (at most an hour for other nodes). A non-empty `prefix`
     /// selects events about matching keys. Each event names its cause, and the events of one node arrive in order. The
     /// stream never ends, and reports a gap if the reader falls thousands of events behind. Returns `None` if this node
@@ -542,12 +560,10 @@ impl Client {
             None => Err(UpdateError::Failed("an observer has no provider".to_owned())),
         }
     }
+}
 
-    /// Returns all pinned keys and patterns, in order.
-    pub async fn pins(&self) -> Vec<Pin> {
-        self.shared.ports.catalog.pins().await.unwrap_or_default()
-    }
-
+/// # Requests for data
+impl Client {
     /// Maps a request path to its key. Without a provider, the path is the key. Use this to normalize user input: with
     /// git, `/org/repo.git/` is the key `org/repo`.
     ///

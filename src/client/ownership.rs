@@ -18,6 +18,7 @@ use crate::{
     runtime::watches::{About, News, Watch},
 };
 
+/// # Ownership of keys
 impl Client {
     /// Streams the known keys with `prefix` that this node owns, whether or not it holds them yet: first the current
     /// set, then gains and losses. Ownership changes with membership, and when keys appear, disappear, are pinned or

@@ -27,6 +27,7 @@ const SHORTAGES_EXPLAINED: usize = 16;
 /// Concurrent requests for such reasons.
 const QUERY_CONCURRENCY: usize = 8;
 
+/// # Status and readiness
 impl Client {
     /// Returns the cluster's status, as this node sees it.
     pub async fn status(&self) -> Status {

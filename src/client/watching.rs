@@ -37,6 +37,7 @@ pub enum WatchEvent {
     Anew,
 }
 
+/// # Watching keys and members
 impl Client {
     /// Streams the live nodes with a claim on `key`, ordered by name: first the current state, then each change. A slow
     /// reader skips to the latest state. The stream ends when the node stops. Returns `None` if there are already a

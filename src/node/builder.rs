@@ -373,6 +373,7 @@ impl Node {
     }
 }
 
+/// # Joining as an observer
 impl Client {
     /// Joins the cluster as an observer, which has local lookups but never owns a key. Observers subscribe to two
     /// members instead of gossiping, so a cluster can have more of them. They are not listed as members, but the name must

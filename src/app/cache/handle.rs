@@ -40,6 +40,7 @@ pub struct Cache<K, V> {
     types: PhantomData<fn(K) -> V>,
 }
 
+/// # Caches
 impl Client {
     /// Returns this node's cache of that name, for code that has no handle, such as an actor. Of several versions with these types,
     /// it returns the highest.

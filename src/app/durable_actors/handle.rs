@@ -22,6 +22,7 @@ pub struct DurableHandle<D> {
     actor: PhantomData<fn() -> D>,
 }
 
+/// # Durable actors
 impl Client {
     /// Returns a handle to the durable actor of type `D` with this id.
     #[must_use]

@@ -97,6 +97,7 @@ pub struct InspectError {
     pub is_invalid: bool,
 }
 
+/// # All durable actors of a type
 impl Client {
     /// Returns a handle that lists the actors of type `D` and their pending messages.
     #[must_use]

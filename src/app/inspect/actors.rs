@@ -39,6 +39,7 @@ pub struct Actors {
 /// The replies of a type's hosts.
 type Replies<R> = Vec<(Participant, Result<R, String>)>;
 
+/// # Inspecting actors by the name of their type
 impl Client {
     /// Returns a handle to the actors of the type with this name.
     #[must_use]
@@ -204,6 +205,9 @@ impl Actors {
         let mut texts = if is_durable { ids::candidates(id) } else { ids::key_candidates(id) };
         if is_durable {
             texts.extend(self.reordered(id).await);
+        } else {
+            // The key of an actor with methods is the JSON of its id.
+            texts.extend(ids::candidates(id).into_iter().filter(|json| json != id));
         }
         let first = Key::escape(&texts[0])
             .map_err(|error| self.durable().invalid(format!("the id cannot be used: {error}")))?;

@@ -57,6 +57,7 @@ pub(crate) fn register(handlers: Handlers, link: &Link<Shared>) -> Handlers {
     })
 }
 
+/// # Problems of caches and actors
 impl Client {
     /// Asks all live members about their health, and returns what is wrong, most serious first. This takes up to five
     /// seconds if some do not respond.

@@ -21,6 +21,7 @@ pub struct KeyActorHandle<A> {
     actor: PhantomData<fn() -> A>,
 }
 
+/// # Actors in memory that implement `KeyActor`
 impl Client {
     /// Returns a handle to the actor of type `A` for `key`.
     #[must_use]

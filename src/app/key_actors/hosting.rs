@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::{client::Client, core::membership::Capability};
 
+/// # Hosting actors in memory
 impl Client {
     /// Takes this node out of hosting, or back. Its actors then move with their state, and it can still call actors. Call this from a
     /// health check, as often as you like.

@@ -121,6 +121,7 @@ pub struct InMemoryHandle<A> {
     actor: PhantomData<fn() -> A>,
 }
 
+/// # Actors in memory
 impl Client {
     /// Returns a handle to the actor of type `A` with this id. `A::at` returns one that has the type's methods, and so does `into`.
     #[must_use]

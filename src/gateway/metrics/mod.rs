@@ -202,6 +202,7 @@ impl Metrics {
     }
 }
 
+/// # Prometheus metrics
 impl Client {
     /// Returns this node's metrics in the Prometheus text format: those of `/-/metrics`, except the gateway's own. Serve the text with
     /// the content type `text/plain; version=0.0.4`, alone or after your own metrics.

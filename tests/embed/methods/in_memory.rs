@@ -72,6 +72,8 @@ async fn an_error_or_a_refusal_keeps_the_state_and_a_panic_loses_it() {
     assert_eq!(Room::at(&client, &id("c")).next_door("a/b".to_owned()).await, Ok(vec![1, 2, 0]));
     assert!(matches!(room.next_door("a/b".to_owned()).await, Err(Handler(error)) if error.contains("deadlock")));
     assert_eq!(room.inspect().await.unwrap().is_in_memory, Some(true));
+    let typed = client.actors("room").inspect(r#"{ "floor": 1, "name": "a/b" }"#).await;
+    assert_eq!(typed.unwrap().is_in_memory, Some(true));
     assert_eq!(client.actor_state_losses(), 0);
     #[cfg(feature = "metrics")]
     {
