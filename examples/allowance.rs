@@ -2,7 +2,7 @@
 //! When that actor's node stops, the count moves to another node.
 //!
 //! ```sh
-//! cargo run --release --example allowance
+//! cargo run --no-default-features --example allowance
 //! ```
 
 use datad_gossip::{

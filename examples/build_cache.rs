@@ -2,7 +2,7 @@
 //! one node, concurrent requests wait for it, and two nodes store the result.
 //!
 //! ```sh
-//! cargo run --release --example build_cache -- . target/builds               # prints how to start further processes
+//! cargo run --no-default-features --features files,gateway --example build_cache -- . target/builds   # prints how to start further processes
 //! curl http://127.0.0.1:8080/$(git rev-parse HEAD)/examples/exec/crates      # make has a rule for files that end in .sh
 //! ```
 

@@ -1,7 +1,7 @@
 //! A typed cache on three nodes: one load serves all of them, survives a crash, and is invalidated everywhere.
 //!
 //! ```sh
-//! cargo run --release --example cache
+//! cargo run --no-default-features --example cache
 //! ```
 
 use std::{

@@ -4,8 +4,8 @@
 //! ```sh
 //! export DATAD_CLUSTER_KEY=$(openssl rand -hex 32) DATAD_SEED=127.0.0.1:8401,127.0.0.1:8402
 //! # In two terminals with the same variables; type lines such as `savings 5`, and kill either process.
-//! DATAD_NAME=a DATAD_LISTEN=127.0.0.1:8401 cargo run --release --example durable_actor -- target/states.db
-//! DATAD_NAME=b DATAD_LISTEN=127.0.0.1:8402 cargo run --release --example durable_actor -- target/states.db
+//! DATAD_NAME=a DATAD_LISTEN=127.0.0.1:8401 cargo run --no-default-features --example durable_actor -- target/states.db
+//! DATAD_NAME=b DATAD_LISTEN=127.0.0.1:8402 cargo run --no-default-features --example durable_actor -- target/states.db
 //! ```
 
 use std::{

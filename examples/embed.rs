@@ -1,6 +1,6 @@
 //! Runs three nodes with a custom provider in one process, and sends requests before and after one node is dropped.
 //!
-//! Run it with `cargo run --release --example embed`.
+//! Run it with `cargo run --no-default-features --example embed`.
 
 use std::{collections::BTreeMap, sync::Arc, sync::Mutex, time::Duration};
 

@@ -2,7 +2,7 @@
 //! repository runs `git grep` and returns only the matches.
 //!
 //! ```sh
-//! cargo run --release --example grep -- 'https://{key}.git' Hello github.com/octocat/Hello-World github.com/octocat/Spoon-Knife
+//! cargo run --no-default-features --features git --example grep -- 'https://{key}.git' Hello github.com/octocat/Hello-World github.com/octocat/Spoon-Knife
 //! ```
 
 use std::sync::Arc;

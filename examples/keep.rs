@@ -1,7 +1,7 @@
 //! Memoizes a slow function. Each result is computed once per cluster, stored on two nodes, and survives restarts.
 //!
 //! ```sh
-//! cargo run --release --example keep -- 600851475143 9007199254740991 600851475143
+//! cargo run --no-default-features --features files --example keep -- 600851475143 9007199254740991 600851475143
 //! ```
 
 use std::{path::Path, sync::Arc};

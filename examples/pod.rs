@@ -3,7 +3,7 @@
 //!
 //! ```sh
 //! echo '{"tea": 3}' > prices.json                       # stands for a database
-//! cargo run --release --example pod
+//! cargo run --no-default-features --features metrics --example pod
 //! curl http://127.0.0.1:8080/prices/tea
 //! curl -X POST http://127.0.0.1:8080/prices/tea/invalidate
 //! curl -d tea http://127.0.0.1:8080/carts/alice

@@ -2,7 +2,7 @@
 //! the service's own route, which counts words on a node that holds the text.
 //!
 //! ```sh
-//! cargo run --release --example service                       # prints how to start further processes
+//! cargo run --no-default-features --features gateway --example service   # prints how to start further processes
 //! curl http://127.0.0.1:8080/texts/a/b
 //! curl http://127.0.0.1:8080/words/a/b
 //! ```

@@ -2,7 +2,7 @@
 //! across restarts.
 //!
 //! ```sh
-//! cargo run --release --example sqlite -- target/texts one two/three        # a second time, nothing is fetched
+//! cargo run --no-default-features --example sqlite -- target/texts one two/three   # a second time, nothing is fetched
 //! sqlite3 target/texts/node-1.db 'SELECT key, value FROM held'
 //! ```
 

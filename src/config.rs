@@ -180,7 +180,7 @@ pub struct NodeConfig {
     /// and `drop` always may. It must be the same on all nodes.
     pub last_copies: LastCopies,
     /// The most bytes that this node's keys may take, so that it can share a disk. The watermarks then apply to this
-    /// size. Each key counts with its [described](crate::provider::Provider::describe) size plus 512 bytes, rounded up
+    /// size. Each key counts with the size that its provider describes plus 512 bytes, rounded up
     /// to 4 KiB. At least 1 MB, or 0, the default: the whole disk.
     pub cache_size: u64,
     /// The sustained requests per second, at one holder, that make a key hot. A hot key gains replicas one at a time.

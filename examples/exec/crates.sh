@@ -1,6 +1,6 @@
 #!/bin/sh
 # Mirrors packages of crates.io. The key serde/1.0.219 is a file. Try it:
-#   cargo run --release -- dev --exec examples/exec/crates.sh
+#   cargo run -- dev --exec examples/exec/crates.sh
 #   curl -O http://127.0.0.1:8401/serde/1.0.219
 set -eu
 case $1 in

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Mirrors releases of PyPI, checked by their hashes. The key requests/2.32.3 is a folder. Try it:
-    cargo run --release -- dev --exec examples/exec/pypi.py --key-depth 2
+    cargo run -- dev --exec examples/exec/pypi.py --key-depth 2
     curl http://127.0.0.1:8401/requests/2.32.3/release.json
 """
 import hashlib, json, os, pathlib, shutil, sys, tempfile, urllib.error, urllib.request

@@ -2,7 +2,7 @@
 //! `docs/observing.md` shows how to find each of them.
 //!
 //! ```sh
-//! cargo run --features sqlite --example tickets_live -- target/shop        # then type a fault's name
+//! cargo run --no-default-features --features metrics,sqlite --example tickets_live -- target/shop   # then type a fault's name
 //! export DATAD_ADMIN_TOKEN_FILE=target/shop/admin.token
 //! datad-gossip doctor
 //! ```

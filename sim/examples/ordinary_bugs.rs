@@ -1,7 +1,7 @@
 //! Measures in how many seeds the default faults show ordinary bugs of applications.
 //!
 //! ```sh
-//! cargo run --release -p datad-sim --example ordinary_bugs -- [SEEDS]
+//! cargo run --release -p datad-sim --no-default-features --example ordinary_bugs -- [SEEDS]
 //! ```
 //!
 //! Each application has several bugs and tables, so that the faults have to choose. A bug reports itself with `Env::reach`, and the

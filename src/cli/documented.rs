@@ -19,6 +19,7 @@ const OF_OTHERS: &[&str] = &[
     "--example",
     "--features",
     "--filter",
+    "--find-links",
     "--ignored",
     "--include-ignored",
     "--input",

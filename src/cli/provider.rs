@@ -92,7 +92,7 @@ pub(crate) struct ProviderOptions {
     #[arg(long, env = "DATAD_GIT_SSH_CONFIG", value_name = "FILE")]
     pub(crate) git_ssh_config: Option<PathBuf>,
     /// File with credentials for origins, readable only by its owner: a netrc file, or lines of `HOST USER PASSWORD`,
-    /// `HOST bearer: TOKEN` and, for git, `HOST helper COMMAND` or `HOST app ID KEY_FILE`. The variable may contain the lines instead of a
+    /// `HOST bearer: TOKEN`, `HOST helper COMMAND` and, for git, `HOST app ID KEY_FILE`. The variable may contain the lines instead of a
     /// path
     #[arg(long, env = "DATAD_ORIGIN_CREDENTIALS", value_name = "FILE", hide_env_values = true)]
     pub(crate) origin_credentials: Option<String>,

@@ -1,7 +1,7 @@
 //! Tests a small shop in the simulator. An argument gives the shop a bug, which the test then finds.
 //!
 //! ```sh
-//! cargo run --release -p datad-sim --example shop -- [invalidate|deposit|order]
+//! cargo run --release -p datad-sim --no-default-features --example shop -- [invalidate|deposit|order]
 //! ```
 
 pub(crate) mod shop;
