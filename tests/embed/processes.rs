@@ -11,6 +11,9 @@ mod cache_node;
 mod counter_node;
 #[cfg(feature = "sqlite")]
 mod crashes;
+#[cfg(feature = "postgres")]
+#[path = "../fixtures/released/message_node.rs"]
+mod message_node;
 #[cfg(all(feature = "postgres", feature = "sqlite"))]
 mod tickets;
 

@@ -61,7 +61,7 @@ wire_crates() { # wire_crates COMMIT
   git show "$1:Cargo.lock" | grep -A1 -xE 'name = "(bincode|chitchat|hashring|quinn|quinn-proto|ractor)"'
 }
 
-# Sets `earlier` to the program of a release. `$earlier-actors`, `$earlier-caches` and `$earlier-accounts` embed its library.
+# Sets `earlier` to the program of a release. `$earlier-actors`, `-caches`, `-accounts` and `-messages` embed its library.
 build_release() { # build_release COMMIT
   earlier=$PWD/target/datad-gossip-$1
   [ ! -x "$earlier" ] || return 0
@@ -80,12 +80,14 @@ build_release() { # build_release COMMIT
   sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
   # An example enables the same features of dependencies as the tests do.
   local examples=target/earlier/examples
-  printf '//! Empty.\nfn main() {}\n' | tee "$examples"/{counter,cache}_node.rs >"$examples/account_node.rs"
+  printf '//! Empty.\nfn main() {}\n' | tee "$examples"/{counter,cache,message}_node.rs >"$examples/account_node.rs"
   ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$examples"
   ! git merge-base --is-ancestor 9e206ce9 "$1" || cp tests/fixtures/released/cache_node.rs "$examples"
   ! git merge-base --is-ancestor b75b71cf "$1" || cp tests/fixtures/released/account_node.rs "$examples"
-  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example={counter,cache,account}_node --target-dir ../)
+  ! git merge-base --is-ancestor be81e8b2 "$1" || cp tests/fixtures/released/message_node.rs "$examples"
+  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example={counter,cache,account,message}_node --target-dir ../)
   cp target/debug/examples/account_node "$earlier-accounts"
+  cp target/debug/examples/message_node "$earlier-messages"
   cp target/debug/examples/counter_node "$earlier-actors"
   cp target/debug/examples/cache_node "$earlier-caches"
   mv target/debug/datad-gossip "$earlier"

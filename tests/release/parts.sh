@@ -11,7 +11,7 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   sweep() { "$simulator" sweep "$@" || status=1; }
   sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
   sweep --seeds 1..17 --minutes 2
-  for kind in --etcd --git --files --zones --actors --power --app={cache,carts,durable,messages,packages,pods}; do
+  for kind in --etcd --git --files --zones --actors --power --app={backlog,cache,carts,durable,messages,packages,pods,watch}; do
     sweep --seeds "$2" "$kind"
   done
   for app in cache carts durable messages; do
@@ -130,14 +130,16 @@ upgrade_from() { # upgrade_from COMMIT
   DATAD_RELEASE=$earlier ignored_tests 'test(upgrade::an_upgrade_node_by_node)'
 }
 
-# A rolling upgrade from the last release; with durable actors, also the way back.
+# A rolling upgrade from the last release; with durable actors and their pending messages, also the way back.
 upgrade() {
   upgrade_from "$last_release"
   DATAD_RELEASE=$earlier-accounts ignored_tests 'test(an_upgrade_of_durable_actors)'
+  DATAD_RELEASE=$earlier-messages ignored_tests 'test(an_upgrade_of_pending_messages)'
 }
 
-# Rolling upgrades from 0.4.0 and 0.3.0; from 0.2.0 and from a1892a8, and back.
+# Rolling upgrades from 0.5.0, 0.4.0 and 0.3.0; from 0.2.0 and from a1892a8, and back.
 old-upgrades() {
+  upgrade_from b75b71cf
   upgrade_from 9e206ce9
   upgrade_with_mirrors_and_actors c6b13b1
   for release in 7780981 a1892a8; do

@@ -10,8 +10,9 @@ use std::{
 
 use datad_gossip::{ClusterKey, DurableError, Node, durable_actors::PostgresStore, testing::store_suite};
 use rustix::process::Signal;
+use tokio::sync::Mutex;
 
-use super::{Site, account_node, restart_under_load};
+use super::{Site, account_node, message_node, restart_under_load};
 use crate::{
     common::eventually,
     counter::patient,
@@ -54,6 +55,14 @@ async fn node() {
 fn upgraded_node() {
     if std::env::var_os("TEST_FOLDER").is_some() {
         account_node::main();
+    }
+}
+
+#[test]
+#[ignore = "the upgrade test runs it as a child process"]
+fn upgraded_message_node() {
+    if std::env::var_os("TEST_FOLDER").is_some() {
+        message_node::main();
     }
 }
 
@@ -136,5 +145,32 @@ async fn an_upgrade_of_durable_actors_and_its_rollback_fail_no_call_and_lose_no_
     for program in [std::env::current_exe().unwrap(), release] {
         site.program = program;
         restart_under_load(&site, &mut nodes, true).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs a program that is built with a release: tests/long upgrade"]
+async fn an_upgrade_of_pending_messages_and_its_rollback_deliver_each_once() {
+    let server = Postgres::start();
+    let release = PathBuf::from(std::env::var_os("DATAD_RELEASE").unwrap());
+    let site = Site {
+        secret: ClusterKey::generate(),
+        folder: tempfile::tempdir().unwrap(),
+        program: release.clone(),
+        test: "processes::bank::upgraded_message_node",
+    };
+    fs::write(site.folder.path().join("url"), server.url()).unwrap();
+    let closed = site.folder.path().join("closed");
+    let (mut site, mut nodes) = site.with_three().await;
+    for program in [std::env::current_exe().unwrap(), release] {
+        site.program = program;
+        fs::write(&closed, "").unwrap();
+        restart_under_load(&site, &mut nodes, true).await;
+        assert_ne!(nodes[0].ask("pending").await, "0");
+        fs::remove_file(&closed).unwrap();
+        let node = Mutex::new(&mut nodes[0]);
+        eventually("nothing is pending", async || node.lock().await.ask("pending").await == "0").await;
+        let paid: u64 = nodes[0].ask("sum").await.parse().unwrap();
+        assert_eq!(nodes[0].ask("received").await, (3 * paid).to_string());
     }
 }
