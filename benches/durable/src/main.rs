@@ -5,6 +5,7 @@
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- rate     # deposits, against one UPDATE each
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- first    # the CPU time of a first call on ten nodes
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- memory   # the same for an actor in memory
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- watch    # how soon watchers see a write
 //! ```
 
@@ -20,7 +21,7 @@ use std::{
 };
 
 use datad_gossip::{
-    Client, Durable,
+    Client, Durable, actor,
     config::NodeConfig,
     durable_actors::{
         Context, MemoryStore, PostgresStore,
@@ -84,15 +85,26 @@ impl Durable for Cart {
     }
 }
 
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Counter(u64);
+
+#[actor(name = "counter", id = u64)]
+impl Counter {
+    async fn add(&mut self, amount: u64) {
+        self.0 += amount;
+    }
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     match std::env::args().nth(1).as_deref() {
         Some("rate") => compare_rates().await,
         Some("first") => compare_first_calls().await,
         Some("idle") => measure_idle_actors().await,
+        Some("memory") => measure_actors_in_memory().await,
         Some("watch") => watch::measure(&Postgres::start().url()).await,
         Some("serve") => bank::serve().await,
-        _ => anyhow::bail!("it takes one of `rate`, `first`, `idle`, `watch` and `serve`"),
+        _ => anyhow::bail!("it takes one of `rate`, `first`, `idle`, `memory`, `watch` and `serve`"),
     }
 }
 
@@ -202,6 +214,22 @@ async fn measure_idle_actors() -> anyhow::Result<()> {
     let before = resident_bytes()?;
     call_each(&cluster.clients(), 0..ACTORS, 0).await?;
     println!("{} bytes for each of {ACTORS} idle actors", (resident_bytes()? - before) / ACTORS);
+    Ok(())
+}
+
+async fn measure_actors_in_memory() -> anyhow::Result<()> {
+    const ACTORS: u64 = 30_000;
+    let cluster = Cluster::with_config(3, NodeConfig::default(), |_, node| node.in_memory::<Counter>()).await?;
+    let start = async |ids: Range<u64>| {
+        for id in ids {
+            Counter::at(&cluster.client(0), &id).add(1).await?;
+        }
+        anyhow::Ok(())
+    };
+    start(ACTORS..ACTORS + 1_000).await?;
+    let before = resident_bytes()?;
+    start(0..ACTORS).await?;
+    println!("{} bytes for each of {ACTORS} actors in memory", (resident_bytes()? - before) / ACTORS);
     Ok(())
 }
 
