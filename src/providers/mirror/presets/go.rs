@@ -54,6 +54,14 @@ impl Preset for Go {
         path.split("/@").next()
     }
 
+    /// The lookups and tiles of a checksum database would otherwise outnumber the modules.
+    fn family<'p>(&self, path: &'p str) -> &'p str {
+        match path.strip_prefix(SUMDB) {
+            Some(rest) => &path[..SUMDB.len() + rest.find('/').unwrap_or(rest.len())],
+            None => self.package(path).unwrap_or(path),
+        }
+    }
+
     fn format(&self, path: &str) -> Format {
         if is_module(path) {
             Format::Text(check_list)
