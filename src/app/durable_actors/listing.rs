@@ -198,6 +198,12 @@ impl DurableActors {
                 let group = Group::new(self.client.view(), &service);
                 let host = group.hosts(&key).find(|node| group.view.supports(node, Capability::MESSAGES));
                 let failure = match (host, &group.host_without_messages) {
+                    // Both came with the same release.
+                    (Some(node), _)
+                        if C::METHOD == DiscardMany::METHOD && !group.view.supports(node, Capability::WATCHES) =>
+                    {
+                        return Err(self.error(format!("its host {node} runs release 0.6.0; finish the upgrade")));
+                    }
                     (Some(node), _) => {
                         let to = Address { node, service: &service.name, version: service.version };
                         match calls::send(shared, to, &key, &call, limit, WhenFull::Wait).await {
