@@ -6,6 +6,8 @@ use super::version::DataVersion;
 
 /// The value of [`VALIDATION`](crate::provider::VALIDATION) after a successful validation.
 pub(crate) const FRESH: &str = "fresh";
+/// Its value for a copy that its origin has deleted.
+pub(crate) const DELETED: &str = "deleted";
 /// Its value in a request between nodes that the sender has validated, with whatever result.
 pub(crate) const CHECKED: &str = "done";
 /// Its value in a request between nodes that may only be served from what the origin has listed.

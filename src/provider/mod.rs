@@ -76,7 +76,7 @@ pub use self::{
 pub(crate) use self::{
     blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
     errors::is_shortage,
-    freshness::{CHECKED, FRESH, LISTED, REVOKED},
+    freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED},
     header_names::BLOCK_MAP,
     messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, type_of},
     mount::{

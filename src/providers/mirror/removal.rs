@@ -21,7 +21,7 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        FRESH, Feature, MountError, Report, UpdateError, VALIDATION,
+        DELETED, FRESH, Feature, MountError, Report, UpdateError, VALIDATION,
         deny::{decode_header, is_from_tier},
         header_names::{DENIED, REMOVED},
     },
@@ -32,7 +32,6 @@ use crate::{
 /// How long a survey also decides for the other keys of its package or, after a mass loss, for all keys.
 const SURVEY_TTL: Duration = Duration::from_secs(10);
 const CONCURRENT_CHECKS: usize = 8;
-const DELETED: &str = "deleted";
 
 /// Decides on a holder whether a 404 is a removal. One survey runs at a time.
 #[derive(Default)]

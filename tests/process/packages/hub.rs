@@ -79,7 +79,16 @@ impl Hub {
 
     /// Tags an index with one layer for each architecture, and returns the digests of its images.
     pub(super) fn push_index<const N: usize>(&self, repository: &str, layers: [(&str, &Bytes); N]) -> [String; N] {
-        let images = layers.map(|(name, layer)| json!({ "digest": self.push(repository, &[layer]), "platform": { "os": "linux", "architecture": name } }));
+        let layers = layers.map(|(name, layer)| (name, [layer]));
+        self.push_index_of_layers(repository, layers.each_ref().map(|(name, layers)| (*name, &layers[..])))
+    }
+
+    pub(super) fn push_index_of_layers<const N: usize>(
+        &self,
+        repository: &str,
+        layers: [(&str, &[&Bytes]); N],
+    ) -> [String; N] {
+        let images = layers.map(|(name, layers)| json!({ "digest": self.push(repository, layers), "platform": { "os": "linux", "architecture": name } }));
         self.tag(repository, &json!({ "schemaVersion": 2, "manifests": images[..] }));
         images.map(|image| image["digest"].as_str().unwrap().to_owned())
     }

@@ -34,12 +34,14 @@ pub(crate) enum Validation {
     Passed,
     /// The wait for it has ended, but the origin may only be slow.
     Overdue,
+    /// The origin works, but has deleted a name that the mirror keeps.
+    Deleted,
     Failed,
 }
 
 impl Validation {
     fn is_stale(self) -> bool {
-        matches!(self, Self::Overdue | Self::Failed)
+        matches!(self, Self::Overdue | Self::Deleted | Self::Failed)
     }
 }
 
@@ -142,7 +144,7 @@ fn decide_on_older(facts: Facts) -> Step {
         _ => {}
     }
     match (missing, facts.probe) {
-        (None, _) if facts.kind == Kind::Steered => Step::Current,
+        (None, _) if facts.kind == Kind::Steered || facts.validation == Validation::Deleted => Step::Current,
         (None, _) | (_, Probe::Refused) => decide_by_validation(facts.validation),
         (Some(Missing::Large), Probe::Unknown) if !is_suspected => Step::Current,
         (_, Probe::Unknown) => Step::Probe(slow_probe(facts)),
@@ -160,7 +162,7 @@ fn slow_probe(facts: Facts) -> SlowProbe {
     match facts.validation {
         Validation::Unknown | Validation::Passed => SlowProbe::Passes,
         Validation::Overdue => SlowProbe::FollowsValidation,
-        Validation::Failed => SlowProbe::IsAwaited,
+        Validation::Deleted | Validation::Failed => SlowProbe::IsAwaited,
     }
 }
 
@@ -168,7 +170,7 @@ fn decide_by_validation(validation: Validation) -> Step {
     match validation {
         Validation::Unknown | Validation::Passed => Step::Current,
         Validation::Overdue => Step::AwaitVerdict,
-        Validation::Failed => Step::FallBack,
+        Validation::Deleted | Validation::Failed => Step::FallBack,
     }
 }
 
@@ -203,7 +205,7 @@ mod tests {
         });
         let all = vary(
             all,
-            &[Validation::Unknown, Validation::Passed, Validation::Overdue, Validation::Failed],
+            &[Validation::Unknown, Validation::Passed, Validation::Overdue, Validation::Deleted, Validation::Failed],
             |it, validation| Facts { validation, ..it },
         );
         let better = [None, Some(Missing::Wanted), Some(Missing::Small), Some(Missing::Large)].map(Held::Better);
@@ -256,12 +258,15 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_response_alone_leads_to_nothing_older() {
+    fn a_slow_response_or_a_deletion_alone_leads_to_nothing_older() {
         for_all(
             |it| {
                 let has_failed =
                     it.current == Current::Failed || it.validation == Validation::Failed || it.probe == Probe::Failed;
-                matches!(it.kind, Kind::Earlier | Kind::Steered) && !has_failed
+                let lacks_part = it.validation == Validation::Deleted
+                    && it.probe == Probe::Refused
+                    && matches!(it.held, Held::Better(Some(_)));
+                matches!(it.kind, Kind::Earlier | Kind::Steered) && !has_failed && !lacks_part
             },
             |step| step != Step::FallBack,
         );

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::decide::{Current, Facts, Held, Kind, Missing, Probe, SlowProbe, Step, Validation, decide};
 use crate::{
     key::Key,
-    provider::{FRESH, MountError, OriginProbe, OriginVerdict, Report, ServedBy, VALIDATION, expiry},
+    provider::{DELETED, FRESH, MountError, OriginProbe, OriginVerdict, Report, ServedBy, VALIDATION, expiry},
     providers::mirror::{
         config::IndexFallback,
         exchange::{Exchange, is_failure},
@@ -276,7 +276,13 @@ fn validation_of(index: &HeaderMap, waited: Duration) -> Validation {
 }
 
 fn validation_by_cause(cause: &HeaderValue) -> Validation {
-    if cause == TIMEOUT { Validation::Overdue } else { Validation::Failed }
+    if cause == TIMEOUT {
+        Validation::Overdue
+    } else if cause == DELETED {
+        Validation::Deleted
+    } else {
+        Validation::Failed
+    }
 }
 
 /// Returns why a response is stale.

@@ -67,6 +67,32 @@ async fn an_index_needs_all_platforms_that_were_pulled() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_kept_tag_goes_back_only_if_the_origin_lacks_a_part_of_its_last_image() {
+    for (deleted, expected) in [(TAG, 1), ("/v2/app/", 0)] {
+        let hub = Hub::start().await;
+        let cluster = Nodes::start(1, &hub.mock.router, "oci=URL deleted=keep,hf=URL").await;
+        let node = &cluster.nodes[0];
+        let mut indexes = Vec::new();
+        for (version, pulled) in [(1, 2), (2, 1)] {
+            let [a, b, c] = [10, 11, 12].map(|bytes| content(version, bytes));
+            let images = hub.push_index_of_layers("app", [("amd64", &[&a]), ("arm64", &[&b, &c])]);
+            indexes.push(request(node, "GET", TAG, RELOAD).await.text());
+            for image in &images[..pulled] {
+                pull(node, "app", image).await;
+            }
+        }
+        cluster.until_stored().await;
+        hub.state().images.retain(|path, _| !path.starts_with(deleted));
+        // Each request tests the origin with one more part.
+        for _ in 0..4 {
+            let kept = request(node, "GET", TAG, RELOAD).await;
+            assert_eq!((kept.text(), kept.header("x-datad-validation")), (indexes[expected].clone(), "deleted"));
+            cluster.until_stored().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn all_files_of_a_branch_come_from_one_commit() {
     let hub = Hub::start().await;
     let cluster = Nodes::start(3, &hub.mock.router, "oci=URL,hf=URL").await;
