@@ -97,6 +97,7 @@ fn open(mirror: &str, folder: &std::path::Path, transport: Arc<Direct>) -> Mirro
             "min-age" => config.min_age = time(),
             "fallback" => config.fallback = IndexFallback::Held,
             "stale" => config.stale = StalePolicy::Refuse,
+            "deleted" => config.rules.push("* deleted=keep".parse().unwrap()),
             _ => panic!("unknown setting {setting}"),
         }
     }
