@@ -64,8 +64,8 @@ impl Host {
                 group
             };
             let claim = Claim { group: group.digest, version: self.settings.protocol.version(), from: None };
-            let votes = join_all(group.rivals().map(|rival| self.call(rival, key, &claim))).await;
-            if votes.iter().all(|vote| matches!(vote, Some(Vote::Vacant | Vote::Parked(_)))) {
+            let votes = join_all(group.rivals().map(|rival| self.lets_go(rival, key, &claim))).await;
+            if votes.iter().all(|lets_go| *lets_go) {
                 return;
             }
             // A handler at the old host may wait for the caller.
@@ -75,6 +75,14 @@ impl Host {
                 delegated.extend(group.rivals().map(delegate));
             }
             retry.pause(self.shared()).await;
+        }
+    }
+
+    /// A member that has stepped aside may count as alive for long without keeping a connection. Nobody waits for it to get one.
+    async fn lets_go(&self, rival: &Participant, key: &Key, claim: &Claim) -> bool {
+        match self.call(rival, key, claim).await {
+            Some(vote) => matches!(vote, Vote::Vacant | Vote::Parked(_)),
+            None => self.group().view.member(&rival.node).is_some_and(|member| member.is_aside()),
         }
     }
 
