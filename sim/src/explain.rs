@@ -60,7 +60,7 @@ pub(crate) fn success(outcomes: &[Outcome]) -> String {
 pub(crate) fn warnings(outcomes: &[Outcome]) -> Vec<String> {
     let mut seeds = BTreeMap::<&String, Vec<(u64, &String)>>::new();
     for outcome in outcomes {
-        for (what, error) in &outcome.warnings {
+        for (what, error) in outcome.warnings() {
             seeds.entry(what).or_default().push((outcome.seed, error));
         }
     }
@@ -177,10 +177,10 @@ mod tests {
 
     #[test]
     fn a_warning_has_one_line_for_all_its_seeds() {
-        let warned = |seed| Outcome {
-            seed,
-            warnings: [("it fails".into(), format!("error\n{seed}"))].into(),
-            ..Outcome::default()
+        let warned = |seed| {
+            let mut outcome = Outcome { seed, ..Outcome::default() };
+            outcome.probes.warnings.insert("it fails".into(), format!("error\n{seed}"));
+            outcome
         };
         let lines = warnings(&[Outcome::default(), warned(4), warned(5)]);
         assert_eq!(lines, [r#"datad-sim: warning: in 2 of 3 seeds, it fails; in seed 4: "error\n4""#]);

@@ -56,7 +56,7 @@ impl Ran {
             good_requests: outcome.requests.good,
             faults: named(&mut outcome.faults.iter().map(|(kind, count)| (*kind, *count))),
             probes: named(&mut outcome.probes.fired()),
-            warnings: outcome.warnings.keys().map(|what| (what.clone(), 1)).collect(),
+            warnings: outcome.warnings().keys().map(|what| (what.clone(), 1)).collect(),
         }
     }
 }

@@ -54,7 +54,11 @@ pub const ALL: [(&str, &str); 43] = [
 
 /// How often each probe fired.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Probes(BTreeMap<&'static str, u64>);
+pub struct Probes {
+    counts: BTreeMap<&'static str, u64>,
+    /// The [warnings](crate::Outcome::warnings) of the run. A further field of `Outcome` would break its struct literals and patterns.
+    pub(crate) warnings: BTreeMap<String, String>,
+}
 
 impl Probes {
     /// Counts a probe.
@@ -63,18 +67,18 @@ impl Probes {
     /// There is no such probe.
     pub fn hit(&mut self, probe: &str) {
         let (name, _) = ALL.iter().find(|(name, _)| *name == probe).expect("a probe that is in the list");
-        *self.0.entry(name).or_default() += 1;
+        *self.counts.entry(name).or_default() += 1;
         decisions::note_probe(name);
     }
 
     /// How often a probe fired.
     #[must_use]
     pub fn count(&self, probe: &str) -> u64 {
-        self.0.get(probe).copied().unwrap_or(0)
+        self.counts.get(probe).copied().unwrap_or(0)
     }
 
     /// The probes that fired, and how often.
     pub fn fired(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.0.iter().map(|(name, count)| (*name, *count))
+        self.counts.iter().map(|(name, count)| (*name, *count))
     }
 }

@@ -223,8 +223,9 @@ fn judge(mut run: Run) -> Outcome {
     let history = history::collect(cluster, keys, &requests.reads, core.as_ref(), &requests.intents);
     let truth = run.cluster.oracle.truth();
     let updates = truth.counts;
-    let probes = truth.probes.clone();
+    let mut probes = truth.probes.clone();
     drop(truth);
+    probes.warnings = run.cluster.deployment.as_ref().map(|it| it.surroundings.warnings()).unwrap_or_default();
     let outcome = Outcome {
         violation,
         hash: trace.hash(),
@@ -233,7 +234,6 @@ fn judge(mut run: Run) -> Outcome {
         faults: std::mem::take(&mut run.faults.counts),
         probes,
         reached: std::mem::take(&mut run.reached),
-        warnings: run.cluster.deployment.as_ref().map(|it| it.surroundings.warnings()).unwrap_or_default(),
         requests: run.requests.counts,
         updates,
         datagrams: run.cluster.fabric.counts(),

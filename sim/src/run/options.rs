@@ -113,9 +113,6 @@ pub struct Outcome {
     pub probes: Probes,
     /// The custom conditions that were true at least once.
     pub reached: BTreeSet<String>,
-    /// What has gone wrong without failing the run, each with one of its errors: an actor in memory that an error has ended, or a message
-    /// or a timer that still fails at the end.
-    pub warnings: BTreeMap<String, String>,
     /// The results of requests.
     #[doc(hidden)]
     pub requests: requests::Counts,
@@ -146,6 +143,13 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Returns what has gone wrong without failing the run, each with one of its errors: an actor in memory that an error has ended, or a
+    /// message or a timer that still fails at the end.
+    #[must_use]
+    pub fn warnings(&self) -> &BTreeMap<String, String> {
+        &self.probes.warnings
+    }
+
     /// Formats the summary line: `seed S scenario X: ok|VIOLATION ... virtual T wall T trace
     /// HASH`.
     #[must_use]

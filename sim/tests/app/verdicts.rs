@@ -152,7 +152,7 @@ fn a_run_that_passes_warns_of_failed_actors_and_failing_messages() {
     });
     let outcome = app.run(1);
     assert_eq!(outcome.violation, None);
-    let [message, actor] = Vec::from_iter(outcome.warnings).try_into().unwrap();
+    let [message, actor] = Vec::from_iter(outcome.warnings()).try_into().unwrap();
     assert!(message.0.contains("stubborn") && message.1.contains("it is refused"), "{message:?}");
     assert!(actor.0.contains("counter") && actor.1.contains("the sum overflows"), "{actor:?}");
 }
