@@ -16,7 +16,7 @@ use crate::{
     key::Key,
 };
 
-/// The suspects that a host reports after a change of the hosts. Those with the longest backoff come first.
+/// The suspects that a host reports when it has gained actors. Those with the longest backoff come first.
 const SUSPECTS_MAX: usize = 1_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, a record that the store does not let go of counts as a failure.

@@ -121,6 +121,8 @@ impl Host {
 
     /// Follows the changes of the hosts, for as long as the node runs.
     pub(super) async fn keep_settling(&self) {
+        // The latest hosts among which this one has looked for the suspects of all its actors.
+        let mut searched: Option<Arc<Group>> = None;
         loop {
             let (group, placement) = {
                 let (group, table) = self.table();
@@ -128,9 +130,15 @@ impl Host {
             };
             let mut changed =
                 pin!(self.shared().lookup.view.wait_for(|_| self.table().1.placement.number != placement.number));
+            searched = searched.filter(|earlier| !group.may_have_gained_since(earlier)).map(|_| group.clone());
             let follow = async {
                 self.settle(&group, placement).await;
-                self.find_suspects().await;
+                if searched.is_none() {
+                    // Until then, no actor counts as being here.
+                    let knows_members = !self.shared().lifecycle.awaits_gossip(&group.view);
+                    self.find_suspects().await;
+                    searched = knows_members.then(|| group.clone());
+                }
             };
             tokio::select! {
                 biased;

@@ -19,18 +19,18 @@ use crate::{
 const MINORITY_DELAY_MS: u64 = 3_000;
 
 impl Host {
-    /// Polls the store every second, and from the start after each change of the hosts, for as long as the node runs.
+    /// Polls the store every second, and from the start when this host may have gained actors, for as long as the node runs.
     pub(super) async fn keep_polling(self: &Arc<Self>) {
         let context = &self.shared().context;
         let mut poll = Poll::new(self.name(), context.uptime());
         loop {
-            let placement = self.group().placement;
+            let before = self.group();
             let (scan, _) = poll.next();
             self.take_turn(&mut poll, scan).await;
             self.backlog().polled(poll.oldest());
             let (_, next_at) = poll.next();
-            let changed = self.shared().lookup.view.wait_for(|_| self.group().placement != placement);
-            if timeout(next_at.saturating_sub(context.uptime()), changed).await.is_ok() {
+            let gained = self.shared().lookup.view.wait_for(|_| self.group().may_have_gained_since(&before));
+            if timeout(next_at.saturating_sub(context.uptime()), gained).await.is_ok() {
                 poll = Poll::new(self.name(), context.uptime());
             }
         }

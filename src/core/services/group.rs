@@ -300,6 +300,18 @@ impl Group {
             && self.participants.iter().all(|participant| agree(&participant.node))
     }
 
+    /// Returns whether this node may host a key that it did not host in `earlier`. A host that joins only takes keys away.
+    pub(crate) fn may_have_gained_since(&self, earlier: &Self) -> bool {
+        if self.placement == earlier.placement {
+            return false;
+        }
+        let is_same =
+            |a: &Member, b: &Member| a.name == b.name && a.incarnation == b.incarnation && a.weight == b.weight;
+        let was_host = earlier.all_hosts().any(|host| host.name == *self.view.me());
+        let all_stay = earlier.all_hosts().all(|former| self.all_hosts().any(|host| is_same(host, former)));
+        !was_host || !all_stay
+    }
+
     fn serving(&self, key: &Key) -> impl Iterator<Item = &NodeName> {
         self.view.ring().walk(key).filter(|node| self.is(node, MemberState::Serving))
     }

@@ -42,6 +42,20 @@ fn a_member_is_left_out_only_if_it_announces_that_and_a_substitute_stays() {
 }
 
 #[test]
+fn a_node_gains_keys_only_when_it_becomes_a_host_or_another_one_goes() {
+    let two = group("actor/a", &[FIT, FIT]);
+    let three = group("actor/a", &[FIT, FIT, FIT]);
+    assert!(!three.may_have_gained_since(&two));
+    for key in (0..1_000).map(|number| Key::new(number.to_string()).unwrap()) {
+        let is_own = |group: &Group| group.hosts(&key).next() == Some(group.view.me());
+        assert!(is_own(&two) || !is_own(&three));
+    }
+    assert!(two.may_have_gained_since(&three));
+    assert!(group("actor/a", &[FIT, OUT, FIT]).may_have_gained_since(&two));
+    assert!(two.may_have_gained_since(&group("actor/a", &[OUT, FIT])));
+}
+
+#[test]
 fn a_return_changes_the_digest() {
     let digest = |announced| group("cache/a", &[announced, FIT]).digest;
     assert_eq!(digest(ASIDE), digest(FIT));
