@@ -38,7 +38,7 @@ pub trait InMemory: Default + Send + 'static {
     /// How long an instance may have no call. It then ends, and its state with it.
     const IDLE: Duration = Duration::from_secs(600);
     /// How many instances one node starts. Beyond that, a call to a new id is [`CallError::NotApplied`]. States that other nodes hand
-    /// over count, but are always taken. An instance takes about 15 KiB beside its state, so the default stands for 750 MiB.
+    /// over count, but are always taken. An instance takes about 16 KiB beside its state, so the default stands for 800 MiB.
     const INSTANCES_MAX: usize = 50_000;
     /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](Key::escape).
     type Id: Serialize + ?Sized;
