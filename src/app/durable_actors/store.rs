@@ -260,7 +260,7 @@ pub trait MessageStore: Send + Sync {
     }
 
     /// Returns up to `limit` rows of the type `actor` whose errors start with [`Attempt::NOTE_PREFIX`], and that become due within the next
-    /// `within_ms`, the latest first. Their bodies may be empty. A host calls this once after each change of the hosts.
+    /// `within_ms`, the latest first. Their bodies may be empty. A host calls this when it may have gained actors.
     async fn unended_attempts(
         &self,
         _actor: &'static str,
