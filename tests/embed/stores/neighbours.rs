@@ -149,7 +149,12 @@ async fn an_open_snapshot_is_named_and_costs_one_search_for_a_queue(server: &Pos
     let blocks = count(&client(&server.url()).await, blocks).await / (4 * ROWS.cast_signed());
     assert!(blocks < 50, "the saves have touched {blocks} blocks for each message");
 
-    eventually("it is reported", || async { finding(&node, "old_snapshot").await.is_some() }).await;
+    // Before PostgreSQL 15, an idle session keeps its last count of dead rows to itself, so the messages go on.
+    eventually("the snapshot is reported", || async {
+        node.durable::<Import>(&1).ask(Request::Send(1)).await.unwrap();
+        finding(&node, "old_snapshot").await.is_some()
+    })
+    .await;
     let (_, message) = finding(&node, "old_snapshot").await.unwrap();
     assert!(message.contains("nightly-dump"), "{message}");
     dump.batch_execute("COMMIT").await.unwrap();
@@ -175,7 +180,7 @@ async fn a_second_cluster_is_reported<S: Store + Clone>([ours, theirs]: [S; 2]) 
     let mut staging = Cluster::start(1, declared).await.unwrap();
     for (node, severity) in [(production.client(1), Severity::Warning), (staging.client(0), Severity::Note)] {
         let is_reported = async || finding(&node, "second_cluster").await.is_some_and(|found| found.0 == severity);
-        eventually("it is reported", is_reported).await;
+        eventually("the second cluster is reported", is_reported).await;
     }
     staging.stop(0).await;
     let node = production.client(0);
