@@ -237,6 +237,9 @@ fn make_private(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Connections that may wait to be accepted. Tokio's 128 overflow in a burst, and a client then tries again after a second.
+const BACKLOG: i32 = 4096;
+
 async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     let what = || format!("cannot listen on {http}/tcp; choose another address with --http");
     let bound = match TcpListener::bind(http).await {
@@ -246,7 +249,9 @@ async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
         }
         bound => bound,
     };
-    bound.with_context(what)
+    let listener = bound.with_context(what)?;
+    socket2::SockRef::from(&listener).listen(BACKLOG).with_context(what)?;
+    Ok(listener)
 }
 
 async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
@@ -349,5 +354,24 @@ async fn until_stopped(plan: &Plan, node: &Node, http: SocketAddr, signals: &mut
         reason = node.failed() => Err(anyhow!("the node stopped: {reason}").into()),
         () = signals.next() => Ok(()),
         () = &mut orphaned => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_clients_connects_before_any_is_accepted() {
+        let listener = bind((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let limit = std::fs::read_to_string("/proc/sys/net/core/somaxconn");
+        let limit: usize = limit.map_or(128, |limit| limit.trim().parse().unwrap());
+        for waiting in 0..limit.min(500) {
+            let connected = timeout(Duration::from_secs(30), TcpStream::connect(address)).await;
+            assert!(matches!(connected, Ok(Ok(_))), "the backlog is full at {waiting}: {connected:?}");
+        }
     }
 }

@@ -24,7 +24,7 @@ use futures::{
 use http::Request;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto,
 };
 use tokio::{
@@ -38,6 +38,7 @@ use tracing::{debug, warn};
 use super::{
     backlog,
     idle_connections::{Activity, IdleConnections, slot},
+    turns::Turns,
 };
 use crate::gateway::{auth::access::Peer, service::Service, state::Closing};
 
@@ -196,6 +197,7 @@ pub(crate) async fn serve(
         stop: stop.clone(),
         abort: abort.clone(),
         idle: idle.clone(),
+        turns: Turns::new(),
     };
     debug!(%address, "gateway started");
     // The accepted connection that waits for a slot.
@@ -253,6 +255,7 @@ struct Connections {
     stop: CancellationToken,
     abort: CancellationToken,
     idle: IdleConnections,
+    turns: Turns,
 }
 
 impl Connections {
@@ -266,8 +269,9 @@ impl Connections {
             }
         };
         let stop = self.stop.child_token();
-        let connection = serve_connection(self.service.clone(), stream, peer, stop, abort, self.idle.clone());
-        self.tasks.spawn(connection.map(|()| drop(slot)));
+        let idle = self.idle.clone();
+        let connection = serve_connection(self.service.clone(), stream, peer, stop, abort, idle, self.turns.clone());
+        self.tasks.spawn(self.turns.share(connection).map(|()| drop(slot)));
     }
 }
 
@@ -278,6 +282,7 @@ async fn serve_connection(
     stop: CancellationToken,
     abort: impl Future<Output = ()>,
     idle: IdleConnections,
+    turns: Turns,
 ) {
     let has_request = AtomicBool::new(false);
     let requested = Notify::new();
@@ -295,7 +300,7 @@ async fn serve_connection(
             Ok::<_, Infallible>(service.handle(peer, request.map(Body::new), active).await)
         }
     });
-    let server = server();
+    let server = server(turns);
     let mut connection = pin!(server.serve_connection(TokioIo::new(stream), handle));
     let is_silent = async {
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
@@ -335,8 +340,8 @@ enum Ending {
     Graceful,
 }
 
-fn server() -> auto::Builder<TokioExecutor> {
-    let mut server = auto::Builder::new(TokioExecutor::new());
+fn server(turns: Turns) -> auto::Builder<Turns> {
+    let mut server = auto::Builder::new(turns);
     server
         .http1()
         .timer(TokioTimer::new())

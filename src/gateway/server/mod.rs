@@ -6,6 +6,7 @@
 //! | `backlog` | closes a listening socket without resetting the connections that wait in it |
 //! | `tls` | HTTPS, with certificates that reload |
 //! | `embedded` | the gateway as a `tower` service in the program's own server |
+//! | `turns` | keeps a crowd of clients from delaying gossip |
 //! | `idle_connections` | evicts idle connections at the connection limit |
 //! | `slow_readers`, `slow_senders` | idle timeouts for response and request bodies |
 //!
@@ -19,3 +20,4 @@ pub(super) mod listen;
 pub(super) mod slow_readers;
 pub(super) mod slow_senders;
 pub(super) mod tls;
+mod turns;

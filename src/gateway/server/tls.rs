@@ -36,7 +36,10 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{debug, warn};
 
-use super::listen::{ACCEPT_BACKOFF, Listen, Revoked};
+use super::{
+    listen::{ACCEPT_BACKOFF, Listen, Revoked},
+    turns::Turns,
+};
 use crate::{
     client::Client,
     core::health::{CertificateKind, Expiries},
@@ -170,8 +173,10 @@ impl TlsListener {
         let address = listener.address()?;
         let (sender, opened) = mpsc::channel(1);
         let closing = CancellationToken::new();
-        let accept = accept(listener, certificate.clone(), handshakes_max, sender, closing.clone());
-        let _accepting = AbortOnDropHandle::new(tokio::spawn(accept));
+        let turns = Turns::new();
+        let accept = accept(listener, certificate.clone(), handshakes_max, sender, closing.clone(), turns.clone());
+        // If it ran ahead of the handshakes, it would evict those that only wait for their turn.
+        let _accepting = AbortOnDropHandle::new(tokio::spawn(turns.share(accept)));
         Ok(Self { address, certificate, opened, closing, _accepting })
     }
 }
@@ -226,7 +231,9 @@ async fn accept(
     handshakes_max: usize,
     opened: mpsc::Sender<(TlsStream<TcpStream>, Peer)>,
     closing: CancellationToken,
+    turns: Turns,
 ) {
+    let begin = |stream, peer| turns.share(handshake(stream, peer, certificate.clone(), opened.clone()));
     let mut handshakes = JoinSet::new();
     let mut by_age = VecDeque::<AbortHandle>::new();
     loop {
@@ -249,11 +256,11 @@ async fn accept(
         {
             oldest.abort();
         }
-        by_age.push_back(handshakes.spawn(handshake(stream, peer, certificate.clone(), opened.clone())));
+        by_age.push_back(handshakes.spawn(begin(stream, peer)));
     }
     let mut backlog = listener.close();
     while let Some((stream, peer, _)) = backlog.next().await {
-        handshakes.spawn(handshake(stream, peer, certificate.clone(), opened.clone()));
+        handshakes.spawn(begin(stream, peer));
     }
     while handshakes.join_next().await.is_some() {}
 }
