@@ -78,7 +78,9 @@ pub enum EarlyListing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Miss {
     pub(crate) parts: Vec<String>,
-    /// Whether the origin has recently listed all of them.
+    /// What the response also covers if the origin has it.
+    pub(crate) optional: Vec<String>,
+    /// Whether the origin has recently listed all of `parts`.
     pub(crate) is_listed: bool,
     /// How long the request waits for their download before it is relayed.
     pub(crate) relay_delay: Duration,
@@ -108,7 +110,8 @@ pub trait Scoped: Send + Sync {
         false
     }
 
-    /// Returns whether a request extends a shallow history. A copy that doubts its answer asks for a check.
+    /// Returns whether a request extends a shallow history. A copy that doubts its answer asks for a check. If the doubt
+    /// remains, [`Scoped::miss`] names the parts that may be missing.
     fn deepens(&self, _request: &Parts, _body: &[u8]) -> bool {
         false
     }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | has no copy | is relayed, if the provider can do that |
 //! | lacks what it wants | waits for just its wants, or is relayed if those take long and it needs less than the copy would download |
+//! | lacks optional parts | waits for those that the origin has, or is relayed if they are many |
 //! | has no space for what it wants | is relayed, whatever it needs |
 //!
 //! None takes a slot of the updater. What is relayed becomes a [pending fetch](super::pending_fetch).
@@ -11,7 +12,7 @@
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, Request, Response};
 use tracing::{Instrument, debug, error};
 
@@ -27,6 +28,10 @@ use crate::{
     runtime::{Shared, validations::KeyPart},
     util::{body::guarded, trace},
 };
+
+/// Each optional part takes its own request to the origin, because one that the origin lacks fails a whole fetch. This many run
+/// at once. For more, a relay is quicker.
+const OPTIONAL_PARTS_MAX: usize = 16;
 
 /// Whether a copy can get what a request wants.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +55,7 @@ pub(super) async fn serve(
     let (head, body) = request.into_parts();
     let miss = scoped.miss(key, &head, &body).await;
     let request = Request::from_parts(head, body);
-    let Some(miss) = miss else {
+    let Some(mut miss) = miss else {
         if absence::is_rechecked(shared, key) && was_not_found(shared, key) {
             // The caller asks again if the key turns out to exist.
             return Err(Rejection::NotHeld);
@@ -60,12 +65,40 @@ pub(super) async fn serve(
     if !miss.is_listed && request.headers().get(VALIDATION).is_some_and(|state| state == LISTED) {
         return Err(declined());
     }
+    let optional = std::mem::take(&mut miss.optional);
     if !miss.parts.is_empty()
         && let Some(response) = fetch_or_relay(shared, provider, key, &request, miss).await?
     {
         return Ok(response);
     }
+    if let Some(response) = fetch_optional(shared, provider, key, &request, optional).await? {
+        return Ok(response);
+    }
     serve_local(shared, key, &Purpose::Serve, request.map(provider::full)).await.map_err(|_| declined())
+}
+
+/// Returns the origin's response, or `None` once the copy has those of `parts` that the origin serves.
+async fn fetch_optional(
+    shared: &Arc<Shared>,
+    provider: &dyn Provider,
+    key: &Key,
+    request: &Request<Bytes>,
+    parts: Vec<String>,
+) -> Result<Option<Response<Body>>, Rejection> {
+    if parts.len() > OPTIONAL_PARTS_MAX
+        && let Some(response) = relay(shared, provider, key, request.clone(), Space::Lacking).await
+    {
+        return Ok(Some(response));
+    }
+    let fetch = |part| scoped_update::run(shared, key, KeyPart::Named(part));
+    match stream::iter(parts).map(fetch).buffer_unordered(OPTIONAL_PARTS_MAX).try_collect::<Vec<_>>().await {
+        Ok(_) => Ok(None),
+        Err(UpdateError::NoRoom(_)) => {
+            relay(shared, provider, key, request.clone(), Space::Lacking).await.map(Some).ok_or_else(declined)
+        }
+        Err(_) if !shared.context.is_running() => Err(Rejection::Stopping),
+        Err(error) => Err(Rejection::Failed(error.to_string())),
+    }
 }
 
 /// Returns the origin's response, or `None` once the copy has what the request wants.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Freshness, StalePolicy},
+    provider::{CHECKED, Freshness, StalePolicy, VALIDATION},
 };
 
 /// Long enough for the rotation of a token.
@@ -50,6 +50,11 @@ impl FreshnessPolicy {
         let longest = self.max_ages.iter().rfind(|(prefix, _)| key.as_str().starts_with(*prefix));
         longest.map_or(Duration::ZERO, |(_, max_age)| *max_age)
     }
+}
+
+/// Returns whether the node has already asked the origin about the references that a request reads.
+pub(super) fn is_checked(request: &Parts) -> bool {
+    request.headers.get(VALIDATION).is_some_and(|state| state == CHECKED)
 }
 
 pub(super) fn is_upload_pack(request: &Parts) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 
 use super::{
-    freshness::is_listing,
+    freshness::{is_checked, is_listing},
     lfs,
     mirror::{maintenance::Cause, replicate::STORED_REFERENCES},
     origin::template::{Remote, Scheme, url_encoded},
@@ -28,9 +28,8 @@ use super::{
 use crate::{
     key::{Key, NodeName},
     provider::{
-        AtLeast, Body, CHECKED, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle,
-        ServeError, Unchecked, UpdateContext, UpdateError, UpdateReason, VALIDATION, VERSION, Validation, full,
-        tier::OriginCall,
+        AtLeast, Body, DataVersion, Description, ProviderError, SECOND_OPINION, Scope, ScrubThrottle, ServeError,
+        Unchecked, UpdateContext, UpdateError, UpdateReason, VERSION, Validation, full, tier::OriginCall,
     },
     providers::{
         key_store::KEY_FILE,
@@ -129,14 +128,16 @@ impl Resource for Repository<'_> {
             Caller::Client => git.refuse_awaited(key, &head, &bytes).await,
             Caller::Peer => None,
         };
-        let whole = sent.is_ok().then_some(&bytes[..]);
+        // Decided before git runs, because a commit that arrives meanwhile may not be in its response.
+        let is_in_doubt = caller == Caller::Client && self.may_deepen_too_little(&head, &bytes).await;
+        let cacheable = (sent.is_ok() && !is_in_doubt).then_some(&bytes[..]);
         let mut response = match early {
             Some(response) => response,
-            None => self.respond(caller, &head, whole, sent.map_or_else(|long| long, full)).await?,
+            None => self.respond(caller, &head, cacheable, sent.map_or_else(|long| long, full)).await?,
         };
         if let Some(missing) = response.headers().get(SECOND_OPINION).and_then(|id| ObjectId::parse(id.as_bytes())) {
             git.mirrors.findings.note_wants(key, missing, wants_in(&head, &bytes));
-        } else if caller == Caller::Client && self.may_deepen_too_little(&head, &bytes).await {
+        } else if is_in_doubt {
             response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
         }
         Ok(response)
@@ -165,24 +166,22 @@ impl Resource for Repository<'_> {
 }
 
 impl Repository<'_> {
-    /// Returns whether the origin might deepen a shallow commit that the mirror skips. A check of all references settles that.
+    /// Returns whether the origin might deepen a shallow commit that the mirror skips.
     async fn may_deepen_too_little(&self, head: &Parts, body: &[u8]) -> bool {
-        if head.headers.get(VALIDATION).is_some_and(|state| state == CHECKED) {
-            return false;
-        }
         match FetchRequest::read(head, body).and_then(|fetch| fetch.deepening()) {
+            Some(Deepening::Relative(_)) if is_checked(head) => false,
             Some(Deepening::Relative(commits)) => !self.git.mirrors.reaches(self.key, &commits).await.unwrap_or(false),
             Some(Deepening::Complete(commits)) => !self.git.mirrors.lacking(self.key, commits).await.is_empty(),
             None => false,
         }
     }
 
-    /// `whole` is the content of `body`, unless that is long.
+    /// `cacheable` is the content of `body`, if the response may be cached.
     async fn respond(
         &self,
         caller: Caller,
         head: &Parts,
-        whole: Option<&[u8]>,
+        cacheable: Option<&[u8]>,
         body: Body,
     ) -> Result<Response<Body>, ServeError> {
         let Self { git, key } = *self;
@@ -199,7 +198,7 @@ impl Repository<'_> {
             (Caller::Client, ..) => (&git.backend, version),
         };
         let pack_cache = &git.mirrors.pack_cache;
-        let cache_key = async { self.cache_key(caller, version, head, whole?).await };
+        let cache_key = async { self.cache_key(caller, version, head, cacheable?).await };
         let mut response = match kind {
             GitRequest::Advertisement => {
                 let response = pack_cache.exchange(backend, key_dir, "/info/refs", cache_key.await, request).await?;

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, request::Parts};
 
 use super::{
-    freshness::is_upload_pack,
+    freshness::{is_checked, is_upload_pack},
     mirror::{commit::Dating, maintenance::Cause},
     origin::template::Remote,
     path::{self, GitRequest},
@@ -15,7 +15,7 @@ use super::{
     protocol::{
         capabilities::Protocol,
         coverage,
-        fetch::{FetchRequest, checked_scope},
+        fetch::{Deepening, FetchRequest, checked_scope},
         ls_refs,
         object::ObjectId,
         packets::{Command, wants_in},
@@ -148,7 +148,9 @@ impl Scoped for Git {
         } else {
             Duration::ZERO
         };
-        Some(Miss { parts: lacking.iter().map(ObjectId::to_string).collect(), is_listed, relay_delay })
+        let parts = lacking.iter().map(ObjectId::to_string).collect();
+        let optional = self.unreachable_shallow_commits(key, request, body).await;
+        Some(Miss { parts, optional, is_listed, relay_delay })
     }
 
     async fn fetch_wants(
@@ -191,6 +193,19 @@ impl Scoped for Git {
 impl Git {
     fn dating(&self, key: &Key) -> Dating {
         if self.freshness.max_age(key).is_zero() { Dating::Now } else { Dating::Minimal }
+    }
+
+    /// Returns the commits that `--unshallow` deepens if the origin has them, and that a check has not brought into the mirror.
+    async fn unreachable_shallow_commits(&self, key: &Key, request: &Parts, body: &[u8]) -> Vec<String> {
+        if !is_checked(request) {
+            return Vec::new();
+        }
+        match FetchRequest::read(request, body).and_then(|fetch| fetch.deepening()) {
+            Some(Deepening::Complete(commits)) => {
+                self.mirrors.lacking(key, commits).await.iter().map(ObjectId::to_string).collect()
+            }
+            Some(Deepening::Relative(_)) | None => Vec::new(),
+        }
     }
 
     fn has_http_origin(&self, key: &Key) -> bool {

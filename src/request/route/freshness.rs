@@ -119,7 +119,7 @@ impl Router {
     }
 
     /// Lets the holders be tried again after a check of the origin, if none has the references that the request reads. Only a check
-    /// completes a partial mirror, or shows that the origin lacks a client's shallow commits too. Returns whether there is such a retry.
+    /// completes a partial mirror, or shows which of a client's shallow commits the origin's references reach. Returns whether there is such a retry.
     pub(super) fn retry_with_check(&mut self) -> bool {
         let Some((scoped, body)) = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept()) else {
             return false;
@@ -162,9 +162,10 @@ impl Router {
     /// Lets holders that lacked the validated data be tried again after a round without a response. The validator may have died,
     /// and then one of them takes over.
     pub(super) fn discard_validation(&mut self) -> Result<(), RouteError> {
-        // A validator that only lacks the wants of a fetch gets them next.
+        // A validator that only lacks the wants or the shallow commits of a fetch gets them next.
         let is_validator_alive = self.selection.fallback().is_some_and(|(node, _)| Some(node) == self.validator());
-        if self.validation == ValidationState::Mismatched && !(is_validator_alive && self.lacks_wants()) {
+        let fetches_next = is_validator_alive && (self.lacks_wants() || self.lacks_shallow_commits());
+        if self.validation == ValidationState::Mismatched && !fetches_next {
             self.restarts += 1;
             if self.restarts > RESTARTS_MAX {
                 return Err(self.exhausted());

@@ -119,6 +119,10 @@ impl Router {
             let mut candidates = match step {
                 Step::Try(candidates) => ranked(&self.shared, candidates),
                 _ if self.retry_with_check() => continue,
+                _ if self.lacks_shallow_commits() => match Box::pin(self.fetch_shallow_commits()).await? {
+                    Some(served) => return Ok(served),
+                    None => continue,
+                },
                 // No holder has a better response, so another copy would not help.
                 _ if self.selection.has_fallback() => match self.fetch_missing().await? {
                     Renewed::At(node) => vec![node],

@@ -8,8 +8,8 @@ use crate::{
     core::{membership::Capability, router::Verdict},
     key::NodeName,
     net::wire::Rejection,
-    provider::{AT_LEAST, Body, LISTED, Scope, VALIDATION},
-    request::{loop_check, partial::ask_part, stall_probe::until_lost},
+    provider::{AT_LEAST, Body, LISTED, SECOND_OPINION, Scope, VALIDATION},
+    request::{loop_check, partial::ask_part, scoped_update, stall_probe::until_lost},
     route_error::{Attempt, AttemptError, RouteError},
 };
 
@@ -52,7 +52,40 @@ impl Router {
         self.ask_holder(node, Wants::Any).await
     }
 
+    /// Returns whether the fallback may deepen too little although its references are the origin's.
+    pub(super) fn lacks_shallow_commits(&self) -> bool {
+        let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
+        self.validator().is_some()
+            && self.selection.lacks_unnamed()
+            && scoped.is_some_and(|(scoped, body)| scoped.deepens(&self.parts, body))
+    }
+
+    /// Has the validator fetch the client's shallow commits that no reference reaches. Returns `None` if it does not respond, and
+    /// the holders are to be tried again.
+    pub(super) async fn fetch_shallow_commits(&mut self) -> Result<Option<Served>, RouteError> {
+        // It looks complete, so it must not replace an error.
+        self.selection.take_fallback();
+        let Some(node) = self.validator().cloned().filter(|_| self.selection.start_fetch()) else {
+            return Err(self.exhausted());
+        };
+        self.charge_client()?;
+        self.wait_for_wants();
+        let Some(mut response) = self.send_to_holder(&node, Wants::Any).await? else {
+            self.reset_attempts();
+            return Ok(None);
+        };
+        // The origin lacks whatever is still missing.
+        response.headers_mut().remove(SECOND_OPINION);
+        self.attempts.note_fetch();
+        Ok(Some((node, response)))
+    }
+
     async fn ask_holder(&mut self, node: &NodeName, wants: Wants) -> Result<Option<Served>, RouteError> {
+        let response = self.send_to_holder(node, wants).await?;
+        Ok(response.and_then(|response| self.judge_wants(node, response)))
+    }
+
+    async fn send_to_holder(&mut self, node: &NodeName, wants: Wants) -> Result<Option<Response<Body>>, RouteError> {
         let Some(body) = self.body.kept() else { return Ok(None) };
         let mut request = Request::from_parts(self.parts.clone(), body.clone());
         if wants == Wants::Listed {
@@ -64,7 +97,7 @@ impl Router {
             () = until_lost(&self.shared, &self.key, node) => return Ok(None),
         };
         let error = match asked {
-            Ok(Ok(response)) => return Ok(self.judge_wants(node, response)),
+            Ok(Ok(response)) => return Ok(Some(response)),
             Ok(Err(Some(Rejection::Failed(reason)))) => {
                 self.error(vec![Attempt::new(node.clone(), AttemptError::FetchFailed(reason))])
             }

@@ -1,6 +1,9 @@
 //! A fetch gets the origin's history although the mirror is behind on references that it has not listed.
 
+use http::Request;
+
 use super::{relay::job, *};
+use crate::harness::send;
 
 const MAIN: &str = "refs/heads/main";
 
@@ -90,6 +93,75 @@ async fn shallow_commits_that_the_mirror_lacks_are_deepened_too() {
         assert!([1, expected].contains(&at_origin.count(&tip).await));
         assert_eq!(job.count(&tip).await, at_origin.count(&tip).await, "{option}");
     }
+}
+
+/// Creates a job whose only commits are the tips of new branches, which the origin then deletes. Returns it with those tips.
+async fn with_deleted_branches(lab: &Mirrored, prefix: &str, count: usize, protocol: u8) -> (Job, Vec<String>) {
+    let job = Job::new(&lab.origin_url(), protocol).await;
+    let mut tips = Vec::new();
+    for number in 0..count {
+        let name = format!("{prefix}-{number}");
+        tips.push(lab.branch(&name, 3).await);
+        job.fetch(&["--depth=1"], &name).await;
+        lab.at_origin(&["branch", "-D", &name]).await;
+    }
+    (job, tips)
+}
+
+#[tokio::test]
+async fn unshallow_completes_the_commits_that_no_reference_of_the_origin_reaches() {
+    let lab = Mirrored::start(3, "").await;
+    // With 20 commits, the fetch is relayed.
+    for (node, protocol, count) in [(0, 2, 1), (1, 0, 3), (2, 2, 3), (0, 2, 20), (1, 0, 20)] {
+        let case = format!("{node}-{protocol}-{count}");
+        let (job, tips) = with_deleted_branches(&lab, &case, count, protocol).await;
+        job.git(&["remote", "set-url", "origin", &url(&lab.cluster.nodes[node])]).await;
+        job.fetch(&["--unshallow"], "main").await;
+        for tip in &tips {
+            assert_eq!(job.count(tip).await, 4, "{case}");
+        }
+        assert_eq!(job.git(&["rev-parse", "--is-shallow-repository"]).await, "false", "{case}");
+    }
+}
+
+#[tokio::test]
+async fn unshallow_skips_only_the_commit_that_the_origin_lacks_and_does_so_in_an_outage() {
+    let lab = Mirrored::start(2, "").await;
+    let mut jobs = Vec::new();
+    for _ in 0..2 {
+        let (job, tips) = with_deleted_branches(&lab, "purged", 1, 2).await;
+        jobs.push((job, tips[0].clone()));
+    }
+    lab.at_origin(&["gc", "--quiet", "--prune=now"]).await;
+    let kept = lab.branch("kept", 3).await;
+    for (job, _) in &jobs {
+        job.fetch(&["--depth=1"], "kept").await;
+    }
+    lab.at_origin(&["branch", "-D", "kept"]).await;
+    for ((job, purged), node) in jobs.iter().zip(&lab.cluster.nodes) {
+        job.git(&["remote", "set-url", "origin", &url(node)]).await;
+        job.fetch(&["--unshallow"], "main").await;
+        assert_eq!((job.count(&kept).await, job.count(purged).await), (4, 1), "{}", node.name);
+        lab.until_mirrored().await;
+        lab.cluster.until_converged().await;
+        lab.upstream.set_down(true);
+    }
+}
+
+#[tokio::test]
+async fn a_pack_that_deepens_too_little_is_not_cached() {
+    let lab = Mirrored::start(1, "").await;
+    let tip = lab.branch("topic", 3).await;
+    let main = lab.upstream.head(REPO).await;
+    // Unlike git, this client does not negotiate, so the node sees the same request before and after its check.
+    let lines = [format!("want {main}"), format!("shallow {tip}"), "deepen 2147483647".to_owned(), "done".to_owned()];
+    let arguments = String::from_iter(lines.iter().map(|line| format!("{:04x}{line}", line.len() + 4)));
+    let request = Request::post(format!("/{REPO}/git-upload-pack"))
+        .header("content-type", "application/x-git-upload-pack-request")
+        .header("git-protocol", "version=2")
+        .body(format!("0011command=fetch0001{arguments}0000"));
+    let response = send(lab.cluster.nodes[0].http, request.unwrap()).await.unwrap().text();
+    assert!(response.contains(&format!("unshallow {tip}")), "{response}");
 }
 
 #[tokio::test]

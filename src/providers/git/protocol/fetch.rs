@@ -57,9 +57,9 @@ const NAME_PREFIXES: [&str; 5] = ["", "refs/", TAGS, BRANCHES, "refs/remotes/"];
 /// The shallow commits of a client whose parents it asks for. git skips without an error those that it cannot deepen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Deepening {
-    /// `--deepen` deepens those that some reference reaches.
+    /// `--deepen` deepens those that some reference reaches. A check of all references settles a doubt.
     Relative(BTreeSet<ObjectId>),
-    /// `--unshallow` deepens those that the server has.
+    /// `--unshallow` deepens those that the server has. Those that the mirror lacks after a check are fetched by id.
     Complete(BTreeSet<ObjectId>),
 }
 
