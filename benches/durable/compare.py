@@ -3,7 +3,7 @@
 
     cargo build --release --manifest-path benches/durable/Cargo.toml
     npm install --ignore-scripts --prefix FOLDER @restatedev/restate-server@1.8.1 @restatedev/restate-sdk@1.17.2
-    benches/durable/compare.py rates FOLDER     # with Node 22 or later
+    benches/durable/compare.py rates FOLDER     # with Node.js 26
     benches/durable/compare.py timers
 
 It runs in a network namespace with only loopback, because Restate calls out at its start.

@@ -57,7 +57,7 @@ impl Block {
     }
 
     fn empty(kind: Kind, arguments: TokenStream, item: &ItemImpl) -> syn::Result<Self> {
-        if let Some((_, path, _)) = &item.trait_ {
+        if let Some((path, _)) = &item.trait_ {
             return Err(Error::new_spanned(path, "this attribute belongs on `impl Type`, not on that of a trait"));
         }
         if !item.generics.params.is_empty() {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use syn::{
-    Attribute, Error, FnArg, Ident, ImplItemFn, LitStr, Meta, Pat, PatType, Signature, Type, Visibility,
+    Attribute, Error, FnArg, Ident, ImplItemFn, LitStr, Meta, Pat, PatType, Receiver, ReceiverKind, Safety, Signature,
+    Type, Visibility,
     ext::IdentExt,
     visit_mut::{self, VisitMut},
 };
@@ -141,16 +142,24 @@ fn check_signature(signature: &Signature) -> syn::Result<()> {
                     move other async functions to another `impl` block";
         return Err(Error::new_spanned(&signature.ident, text));
     };
-    if !matches!(*receiver.ty, Type::Reference(_)) {
+    if !borrows(receiver) {
         return Err(Error::new_spanned(receiver, "a request borrows its actor: write `&self` or `&mut self`"));
     }
     if !signature.generics.params.is_empty() {
         return Err(Error::new_spanned(&signature.generics, "a request cannot be generic"));
     }
-    if let Some(keyword) = signature.unsafety {
+    if let Safety::Unsafe(keyword) = signature.safety {
         return Err(Error::new_spanned(keyword, "a request cannot be `unsafe`"));
     }
     Ok(())
+}
+
+fn borrows(receiver: &Receiver) -> bool {
+    match &receiver.kind {
+        ReceiverKind::Reference(..) => true,
+        ReceiverKind::Typed(_, written) => matches!(**written, Type::Reference(_)),
+        _ => false,
+    }
 }
 
 /// Accepts an import under another name too, such as `DurableContext`.

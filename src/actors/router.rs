@@ -71,7 +71,6 @@ impl Actor for Router {
         match message {
             Message::MembersChanged => state.renew(),
             Message::Tick => state.sum_up(),
-            #[allow(unreachable_code, reason = "the router has no requests of its own, and Rust 1.88 warns of that")]
             Message::Asked(asked) => match asked.open() {},
         }
         Ok(())

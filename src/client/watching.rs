@@ -87,7 +87,6 @@ impl Client {
     }
 
     /// Streams [`Client::members`]: first the current list, then each change.
-    #[must_use]
     pub fn watch_members(&self) -> BoxStream<'static, Vec<Member>> {
         let told = (self.clone(), self.shared.lookup.view.subscribe(), None);
         let states = stream::unfold(told, |(client, mut changes, last)| async move {

@@ -37,7 +37,8 @@ pub(super) async fn add(shared: &Shared, key: &Key, request: &Parts, response: R
     let Some(scoped) = provider.and_then(|provider| provider.scoped(key)) else { return response };
     let failure = match response.headers().get(VALIDATION) {
         Some(label) if label == FRESH => None,
-        Some(label) => Some(StaleReason::from_label(label.as_bytes())).filter(|_| !shared.context.is_offline),
+        Some(_) if shared.context.is_offline => None,
+        Some(label) => Some(StaleReason::from_label(label.as_bytes())),
         None => failed_check(shared, key).boxed().await,
     };
     match failure {

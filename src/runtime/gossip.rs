@@ -122,7 +122,7 @@ impl Watchers {
     pub(crate) fn admit(&self) -> Option<WatcherPlace> {
         let admitted = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < WATCHERS_MAX).then_some(count + 1));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < WATCHERS_MAX).then_some(count + 1));
         admitted.ok().map(|_| WatcherPlace(self.0.clone()))
     }
 }

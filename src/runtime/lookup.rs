@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// A few node names, inline.
-pub(crate) type Names = SmallVec<[NodeName; 4]>;
+pub(crate) type Names = SmallVec<NodeName, 4>;
 
 /// What this node knows about members, claims and intents.
 pub(crate) struct Lookup {

@@ -81,7 +81,7 @@ impl<K: Ord + Hash + Clone> FairSemaphore<K> {
             return Err(Full::ForCaller);
         }
         let take = |taken| may_have(permits, taken, own).then_some(taken + 1);
-        self.0.taken.fetch_update(Relaxed, Relaxed, take).map_err(|_| Full::ForAll)?;
+        self.0.taken.try_update(Relaxed, Relaxed, take).map_err(|_| Full::ForAll)?;
         by.insert(caller.clone(), own + 1);
         Ok(Permit { permits: self.0.clone(), caller: caller.clone() })
     }

@@ -111,7 +111,7 @@ install_clients() {
     rm -rf "$tools"
     python3 -m venv "$tools"
     "$tools/bin/pip" install --quiet uv huggingface_hub transformers datasets msgpack pygit2 pypiserver poetry wheel
-    npm install --prefix "$tools" --no-audit --no-fund verdaccio@6 pnpm@9 yarn@1 bun isomorphic-git
+    npm install --prefix "$tools" --no-audit --no-fund verdaccio pnpm yarn@1 bun isomorphic-git
     micromamba create --quiet --yes --prefix "$tools/conda" --channel conda-forge cosign go-nocgo gradle jujutsu pixi
     touch "$tools/complete"
   }

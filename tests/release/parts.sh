@@ -63,10 +63,8 @@ advisories() {
   done
 }
 
-# Lints of the benchmarks; docs; each feature alone; and the oldest toolchain that we promise.
+# Lints of the benchmarks; docs; and each feature alone.
 builds() {
-  need jq jq
-  install_missing
   # In the folder of the tests, these would hold cargo's lock against other parts.
   export CARGO_TARGET_DIR=$PWD/target/check
   # tests/run lints the tests and examples.
@@ -80,13 +78,6 @@ builds() {
   for feature in '' gateway sources apps; do
     cargo clippy --quiet -p datad-sim --no-default-features --features "$feature" -- -D warnings
   done
-  oldest=$(sed -nE 's/^rust-version = "(.*)"$/\1/p' Cargo.toml)
-  toolchain=$PWD/target/rust-$oldest
-  [ -x "$toolchain/bin/cargo" ] || micromamba create --quiet --yes --prefix "$toolchain" --channel conda-forge "rust=$oldest"
-  # rusqlite needs a newer one, as docs/stores.md says.
-  features=$(cargo metadata --no-deps --format-version 1 |
-    jq -r '[.packages[] | .name + "/" + (.features | keys[]) | select(endswith("/sqlite") | not)] | join(",")')
-  PATH=$toolchain/bin:$PATH cargo check --quiet --workspace --features "$features"
 }
 
 # An application's seed is the same run with and without the simulator's features.

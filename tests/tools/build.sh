@@ -26,9 +26,9 @@ run_tests() { # run_tests PROFILE [NEXTEST_ARGUMENT]...
 }
 
 install_nextest() {
-  # This version builds with our oldest toolchain. Optimizing it would take longer than its work here.
+  # Optimizing it would take longer than its work here.
   command -v cargo-nextest >/dev/null ||
-    CARGO_PROFILE_DEV_DEBUG=0 cargo install --quiet --locked --debug cargo-nextest@0.9.100
+    CARGO_PROFILE_DEV_DEBUG=0 cargo install --quiet --locked --debug cargo-nextest@0.9.155
 }
 
 missing=()

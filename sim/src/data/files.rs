@@ -77,7 +77,7 @@ pub fn write_directory(files: &dyn FileSystem, key: &Key, value: &[u8]) -> io::R
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn directory_of(key: &Key) -> PathBuf {

@@ -41,7 +41,7 @@ pub fn jepsen(operations: &[Operation]) -> String {
             let f = if *writes { "write" } else { "read" };
             json!({ "time": at.as_nanos() as u64, "process": process, "type": kind, "f": f, "key": register, "value": value })
         };
-        events.push((*began, false, event(*began, "invoke", Some(*value).filter(|_| *writes))));
+        events.push((*began, false, event(*began, "invoke", writes.then_some(*value))));
         if let Some(ended) = ended {
             events.push((*ended, true, event(*ended, "ok", Some(*value))));
         }

@@ -24,7 +24,7 @@ pub(super) const ALL_KEYS: Bytes = Bytes::new();
 
 /// The bytes that identify a key. Short ones stay on the stack, so that a hit does not allocate.
 #[derive(Default)]
-pub(super) struct KeyId(pub(super) SmallVec<[u8; 64]>);
+pub(super) struct KeyId(pub(super) SmallVec<u8, 64>);
 
 impl KeyId {
     pub(super) fn to_bytes(&self) -> Bytes {
@@ -44,7 +44,7 @@ impl KeyId {
 impl io::Write for KeyId {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.extend_from_slice(bytes);
+        self.0.extend(bytes);
         Ok(bytes.len())
     }
 

@@ -26,7 +26,7 @@ impl Host {
         let key = Key::new("neighbours").expect("it is a valid key");
         let mut interval = HEARTBEAT_INTERVAL;
         let mut was_shared = false;
-        for number in 0.. {
+        for number in 0..u64::MAX {
             if self.monitor.is_identified() && self.check_fitness().is_ok() && self.is_here(&self.group(), &key) {
                 interval = match self.swap_heartbeat(number).await {
                     Ok(()) => HEARTBEAT_INTERVAL,

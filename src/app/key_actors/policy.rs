@@ -27,7 +27,7 @@ pub(super) struct CountedInstance<'a>(&'a InstanceCount);
 impl InstanceCount {
     /// Counts a further instance, unless there already are `limit`.
     pub(super) fn add_below(&self, limit: usize) -> Option<CountedInstance<'_>> {
-        self.0.fetch_update(Relaxed, Relaxed, |count| (count < limit).then_some(count + 1)).ok()?;
+        self.0.try_update(Relaxed, Relaxed, |count| (count < limit).then_some(count + 1)).ok()?;
         Some(CountedInstance(self))
     }
 }

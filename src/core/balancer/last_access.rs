@@ -46,7 +46,7 @@ impl LastAccess {
         // A late use, whose second is over, counts for the current second.
         let next = |last: u64| last.max(second) + uses;
         let count = |last: &AtomicU64| {
-            let before = last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+            let before = last.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
             before.map_or(1, next) as u32
         };
         let entries = self.0.pin();

@@ -182,7 +182,7 @@ impl Ring {
     /// Returns the owners of `key`: the first `replicas` nodes of its preference list, or all if there are fewer.
     #[must_use]
     pub fn owners(&self, key: &Key, replicas: usize) -> Preference<'_> {
-        let row: SmallVec<_> = self.spread(key, |_| true).take(replicas.min(self.depth)).collect();
+        let row: SmallVec<_, OWNERS_MAX> = self.spread(key, |_| true).take(replicas.min(self.depth)).collect();
         Preference { nodes: &self.nodes, row: row.into_iter() }
     }
 
@@ -225,7 +225,7 @@ impl Ring {
 #[derive(Debug, Clone)]
 pub struct Preference<'a> {
     nodes: &'a [NodeName],
-    row: smallvec::IntoIter<[u16; OWNERS_MAX]>,
+    row: smallvec::IntoIter<u16, OWNERS_MAX>,
 }
 
 impl<'a> Iterator for Preference<'a> {

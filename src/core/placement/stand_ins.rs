@@ -8,10 +8,10 @@ pub(crate) const FAILOVERS_MAX: usize = 2;
 /// Returns `owners` with the unfit ones replaced by fit nodes among the first of `next`. An owner without a replacement
 /// stays, so the number of owners never changes.
 pub(crate) fn with_stand_ins<T>(
-    mut owners: SmallVec<[T; 4]>,
+    mut owners: SmallVec<T, 4>,
     next: impl Iterator<Item = T>,
     is_unfit: impl Fn(&T) -> bool,
-) -> SmallVec<[T; 4]> {
+) -> SmallVec<T, 4> {
     let mut stand_ins = next.take(FAILOVERS_MAX).filter(|node| !is_unfit(node));
     while let Some(unfit) = owners.iter().position(&is_unfit)
         && let Some(stand_in) = stand_ins.next()

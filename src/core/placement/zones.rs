@@ -69,9 +69,9 @@ pub(super) struct Spread<'a, W, F> {
     of_node: &'a [usize],
     walk: W,
     is_eligible: F,
-    zones: SmallVec<[ZoneCount; 8]>,
+    zones: SmallVec<ZoneCount, 8>,
     /// Eligible nodes that wait for a later round, clockwise.
-    deferred: SmallVec<[u16; 16]>,
+    deferred: SmallVec<u16, 16>,
 }
 
 struct ZoneCount {

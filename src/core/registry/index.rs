@@ -72,7 +72,7 @@ impl Holder {
 }
 
 /// Sorted by slot.
-type Entry = SmallVec<[Holder; 4]>;
+type Entry = SmallVec<Holder, 4>;
 
 type Table = HashMap<Key, Entry, KeyHasher>;
 
@@ -332,7 +332,7 @@ impl IndexWriter {
             if !holder.is_ready() {
                 self.unready.insert(key.clone());
             }
-            entries.insert(key.clone(), SmallVec::from_slice(&[holder]));
+            entries.insert(key.clone(), SmallVec::from([holder]));
             self.ordered.insert(key.clone());
             return true;
         };

@@ -193,7 +193,7 @@ ops          drain,monitor *
     }
 
     fn decide(who: &str, right: Right, key: &str) -> Option<usize> {
-        let subject = Some(subject(who)).filter(|_| !who.is_empty());
+        let subject = (!who.is_empty()).then(|| subject(who));
         Rules::parse(FILE).unwrap().decide(subject.as_ref(), right, key)
     }
 

@@ -123,7 +123,7 @@ impl Download {
         let spend = |spent: u64| (spent < budget).then(|| spent + (range.end - range.start));
         range.start > self.received.load(Ordering::Relaxed) + NEAR_BYTES
             && !self.has_failed.load(Ordering::Relaxed)
-            && self.late_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+            && self.late_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     }
 
     pub(super) fn record_failed_range(&self) {

@@ -129,7 +129,7 @@ impl Memory {
     }
 
     /// Returns a range of an object, if it is fully cached.
-    pub(super) fn read(&self, hash: [u8; 32], range: &Range<u64>) -> Option<SmallVec<[Bytes; 1]>> {
+    pub(super) fn read(&self, hash: [u8; 32], range: &Range<u64>) -> Option<SmallVec<Bytes, 1>> {
         let pieces = range.start / PIECE_BYTES..range.end.div_ceil(PIECE_BYTES);
         let part = |number: u64| {
             let bytes = self.contents.get(&(hash, number))?;

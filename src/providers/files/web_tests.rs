@@ -27,7 +27,7 @@ async fn origin(response: impl Fn(usize, &str) -> Vec<u8> + Send + 'static) -> (
     let requests = Requests::default();
     let log = Arc::clone(&requests);
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..usize::MAX {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {

@@ -81,7 +81,7 @@ impl SharedConnection {
     pub(super) fn try_share(self: &Arc<Self>) -> Option<Share> {
         let is_free = |requests| requests < self.streams_max.load(Relaxed) && self.bytes.load(Relaxed) < BUSY_BYTES;
         let position =
-            self.requests.fetch_update(Relaxed, Relaxed, |requests| is_free(requests).then_some(requests + 1)).ok()?;
+            self.requests.try_update(Relaxed, Relaxed, |requests| is_free(requests).then_some(requests + 1)).ok()?;
         self.was_used.store(true, Relaxed);
         Some(Share { connection: self.clone(), position, bytes: 0 })
     }

@@ -8,6 +8,7 @@ use std::{
 
 use rustls::{
     ClientConfig, RootCertStore,
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, pem::PemObject},
 };
 
@@ -62,10 +63,13 @@ impl OriginCa {
 
     pub(crate) fn client_config(&self) -> ClientConfig {
         install_crypto_provider();
-        let builder = ClientConfig::builder();
+        let provider = CryptoProvider::get_default().expect("a provider is installed");
+        let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports a default version");
         let system = SYSTEM_CAS.iter().map(|certificate| CertificateDer::from_slice(certificate));
         let trusted = self.certificates().cloned().chain(system).collect();
-        let verifier = Verifier::new(trusted, builder.crypto_provider().signature_verification_algorithms);
+        let verifier = Verifier::new(trusted, provider.signature_verification_algorithms);
         builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()
     }
 

@@ -204,7 +204,7 @@ impl Reservation<'_> {
     pub(crate) fn grow_to(&mut self, bytes: u64) -> bool {
         let Some(limit) = self.space.limit().filter(|_| bytes > self.bytes) else { return true };
         let grown = |used: u64| used.checked_add(bytes - self.bytes).filter(|used| *used <= limit);
-        let fits = self.space.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
+        let fits = self.space.used.try_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
         if fits {
             self.bytes = bytes;
         }

@@ -38,7 +38,7 @@ async fn models_and_image_layers_are_kept_in_blocks() {
     }
     let (node, layer) = (&cluster.nodes[0], format!("oci/org/image/@blobs/{digest}"));
     assert_eq!(node.locate(&layer).await["children"]["keys"], 8);
-    let stored = format!("oci/%63ontent/@blobs/{}/%62lock", &digest);
+    let stored = format!("oci/%63ontent/@blobs/{digest}/%62lock");
     node.ask(&["pin", &layer]).await.unwrap();
     let block = blocks_of(node, &stored).await.remove(0);
     let located = node.ask(&["locate", &block, "--json"]).await.unwrap();

@@ -75,7 +75,7 @@ fn manifest(name: &str, version: u32) -> String {
 }
 
 fn digest(content: &str) -> String {
-    format!("sha256:{:x}", Sha256::digest(content))
+    format!("sha256:{}", hex::encode(Sha256::digest(content)))
 }
 
 #[derive(Debug)]

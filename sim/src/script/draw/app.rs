@@ -314,7 +314,8 @@ impl Draft {
 
     fn add(&mut self, kind: FaultKind) {
         let longest_ms = if self.rng.random_bool(0.15) { 25_000 } else { 8_000 };
-        let lasts = Some(ms(&mut self.rng, 500..longest_ms)).filter(|_| !kind.is_momentary());
+        let duration = ms(&mut self.rng, 500..longest_ms);
+        let lasts = (!kind.is_momentary()).then_some(duration);
         let at = self.moment();
         self.script.faults.push(Fault { at, lasts, kind });
     }

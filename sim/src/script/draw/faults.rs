@@ -140,7 +140,8 @@ pub(super) fn vary(seed: u64, script: &mut Script) {
                 let actors = [Membership, Registry, Balancer, Updater, Router, Refresher, Catalog];
                 let node = node.clone();
                 let actor = actors[rng.random_range(0..actors.len())];
-                let lasts = Some(Duration::from_millis(rng.random_range(500..5_000))).filter(|_| rng.random_bool(0.6));
+                let duration = Duration::from_millis(rng.random_range(500..5_000));
+                let lasts = rng.random_bool(0.6).then_some(duration);
                 fault.lasts = lasts;
                 fault.kind = match lasts {
                     Some(_) => FaultKind::LoseRequest { node, actor },

@@ -89,7 +89,7 @@ impl TlsConnector {
     }
 
     fn new(roots: Option<Roots>, mode: TlsMode, client_key: Option<CertifiedKey>) -> Self {
-        let provider = ring::default_provider();
+        let provider = crate::util::crypto::provider();
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Verifier { roots, checks_host: mode == TlsMode::VerifyFull, algorithms };
         let builder = ClientConfig::builder_with_provider(Arc::new(provider))

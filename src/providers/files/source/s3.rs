@@ -60,7 +60,7 @@ pub(super) fn is_listing(uri: &Uri, skipped: usize) -> bool {
 
 /// Returns the code of an error document.
 pub(super) fn error_code(xml: &[u8]) -> Option<String> {
-    text_of(xml, b"Code")
+    text_of(xml, "Code")
 }
 
 /// Removes folder markers (`dir/`) and invalid paths (`a//b`) from a listing. `object_store` would take the former for objects
@@ -74,13 +74,13 @@ pub(super) fn filter_listing(xml: &[u8]) -> Option<Vec<u8>> {
         let start = usize::try_from(reader.buffer_position()).ok()?;
         match reader.read_event().ok()? {
             Event::Eof => return is_listing.then_some(filtered),
-            Event::Start(tag) if tag.local_name().as_ref() == b"Contents" => {
-                let key = text_of(&reader.read_text(tag.name()).ok()?, b"Key")?;
+            Event::Start(tag) if tag.local_name().as_ref() == "Contents" => {
+                let key = text_of(reader.read_text(tag.name()).ok()?.as_bytes(), "Key")?;
                 if !Path::parse(&key).is_ok_and(|path| path.as_ref() == key) {
                     continue;
                 }
             }
-            Event::Start(tag) | Event::Empty(tag) => is_listing |= tag.local_name().as_ref().starts_with(b"List"),
+            Event::Start(tag) | Event::Empty(tag) => is_listing |= tag.local_name().as_ref().starts_with("List"),
             _ => {}
         }
         filtered.extend_from_slice(xml.get(start..usize::try_from(reader.buffer_position()).ok()?)?);
@@ -88,13 +88,13 @@ pub(super) fn filter_listing(xml: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the text of the first element called `name`.
-fn text_of(xml: &[u8], name: &[u8]) -> Option<String> {
+fn text_of(xml: &[u8], name: &str) -> Option<String> {
     let mut reader = Reader::from_reader(xml);
     loop {
         match reader.read_event().ok()? {
             Event::Start(tag) if tag.local_name().as_ref() == name => {
                 let text = reader.read_text(tag.name()).ok()?;
-                return Some(unescape(str::from_utf8(&text).ok()?).ok()?.into_owned());
+                return Some(unescape(&text).ok()?.into_owned());
             }
             Event::Eof => return None,
             _ => {}

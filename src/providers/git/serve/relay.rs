@@ -265,7 +265,7 @@ impl Relay<'_> {
             tokio::time::sleep(SNAPSHOT_DELAY).await;
         }
         let Git { mirrors, browser, .. } = self.git;
-        let scope = Some(route.scope()).filter(|_| !route.is_immutable());
+        let scope = (!route.is_immutable()).then(|| route.scope());
         let references = match &scope {
             Some(scope) => self.list(scope).await?,
             None => References::default(),

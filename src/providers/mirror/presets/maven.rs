@@ -65,7 +65,7 @@ fn check_metadata(text: &str) -> Result<(), String> {
     reader.config_mut().expand_empty_elements = true;
     loop {
         match reader.read_event() {
-            Ok(Event::Start(root)) if root.local_name().as_ref() == b"metadata" => {
+            Ok(Event::Start(root)) if root.local_name().as_ref() == "metadata" => {
                 return reader.read_to_end(root.name()).map(drop).map_err(|_| "malformed XML".to_owned());
             }
             Ok(Event::Start(_) | Event::Eof) | Err(_) => {

@@ -111,7 +111,7 @@ fn elements<'a>(xml: &'a str, name: &str) -> Vec<Element<'a>> {
         let event = reader.read_event();
         let end = reader.buffer_position() as usize;
         match event {
-            Ok(Event::Start(tag)) => start_tag = (tag.local_name().as_ref() == name.as_bytes()).then_some(begin..end),
+            Ok(Event::Start(tag)) => start_tag = (tag.local_name().as_ref() == name).then_some(begin..end),
             Ok(Event::End(_)) => found.extend(start_tag.take().and_then(|tag| {
                 Some(Element { source: xml.get(tag.start..end)?, text: xml.get(tag.end..begin)?.trim() })
             })),

@@ -1,5 +1,7 @@
 nginx_rules='types { application/json json; } try_files $uri.json $uri =404;'
 export npm_config_globalconfig=/dev/null npm_config_update_notifier=false npm_config_audit=false npm_config_fetch_retries=0
+# By default pnpm avoids versions that are less than a day old.
+export pnpm_config_update_notifier=false pnpm_config_fetch_retries=0 pnpm_config_minimum_release_age=0
 
 serve_verdaccio() {
   cat >"$ROOT/verdaccio.yaml" <<'END'

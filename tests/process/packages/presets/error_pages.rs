@@ -59,8 +59,7 @@ async fn no_kind_keeps_an_error_page() {
         let good = get(node, path).await;
         assert_eq!(good.status, 200, "{path}: {good:?}");
         cluster.until_stored().await;
-        let truncated =
-            Some(&body[..body.len() - 1]).filter(|_| !path.starts_with("/pypi") && body.ends_with(['}', '>', '-']));
+        let truncated = body.strip_suffix(['}', '>', '-']).filter(|_| !path.starts_with("/pypi"));
         for broken in [PAGE, "Bad gateway", r#"{"name":"Error","error":"down"}"#].into_iter().chain(truncated) {
             *outage.lock().unwrap() = Some(broken);
             if get(node, path).await.body != good.body {
