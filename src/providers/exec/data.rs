@@ -1,7 +1,8 @@
 //! Serves the program's data from its folder or its HTTP server.
 
 use std::{
-    io,
+    convert::Infallible,
+    future, io,
     path::{Path, PathBuf},
     pin::Pin,
     sync::Arc,
@@ -15,7 +16,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
 };
 use tokio::net::UnixStream;
-use tower::{BoxError, Service, ServiceExt, util::BoxCloneSyncService};
+use tower::{BoxError, Service, ServiceExt, service_fn, util::BoxCloneSyncService};
 use tower_http::services::ServeDir;
 
 use super::config::ExecError;
@@ -66,10 +67,7 @@ impl Data {
     pub(super) async fn respond(&self, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         match self {
             Self::Folder(_) if is_hidden(request.uri()) => Ok(not_found()),
-            Self::Folder(folder) => {
-                let mut files = ServeDir::new(folder).append_index_html_on_directories(false);
-                Ok(files.try_call(request).await?.map(body))
-            }
+            Self::Folder(folder) => Ok(serve_file(folder, request).await?),
             Self::Server { send, base } => {
                 let (mut parts, content) = request.into_parts();
                 let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -87,6 +85,16 @@ impl Data {
             }
         }
     }
+}
+
+async fn serve_file(folder: &Path, request: Request<Body>) -> io::Result<Response<Body>> {
+    // Without a fallback, a missing file is an error.
+    let absent = service_fn(|_| future::ready(Ok::<_, Infallible>(not_found())));
+    let mut files = ServeDir::new(folder).append_index_html_on_directories(false).fallback(absent);
+    let mut response = files.try_call(request).await?;
+    // It is made of the file's time and size, which do not prove that another holder has the same bytes.
+    response.headers_mut().remove(header::ETAG);
+    Ok(response.map(body))
 }
 
 /// Returns whether a component begins with a dot. Such names are private to the program, for example unfinished

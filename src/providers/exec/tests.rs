@@ -86,6 +86,17 @@ async fn a_program_is_called_as_documented() {
 }
 
 #[tokio::test]
+async fn a_file_has_no_etag_that_another_holder_could_share_for_other_bytes() {
+    let folder = Folder::new();
+    let exec = folder.open("n1", KEEPER, |_| ());
+    exec.update(&key("k"), alone()).await.unwrap();
+    let request = Request::builder().uri("/k").body(empty()).unwrap();
+    let response = exec.serve(&key("k"), request).await.unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
+    assert_eq!(response.headers().get("etag"), None);
+}
+
+#[tokio::test]
 async fn a_program_copies_from_a_node_that_has_the_key() {
     let folder = Folder::new();
     let one = folder.open("n1", KEEPER, |_| ());
