@@ -40,7 +40,7 @@ impl Block {
             {
                 remove_own_attributes(function);
                 // `async` marks a request, even if that awaits nothing.
-                function.attrs.push(parse_quote!(#[allow(clippy::unused_async)]));
+                function.attrs.push(parse_quote!(#[allow(clippy::unused_async, clippy::unused_async_trait_impl)]));
             }
         }
         let mut block = match Self::empty(kind, arguments, &written) {

@@ -20,13 +20,23 @@ cluster = { package = "datad-gossip", version = "0" }
 [workspace]
 "#;
 
-/// Returns the latest build of this checkout's library that is not newer than this test.
-fn library() -> PathBuf {
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path())
+}
+
+/// Returns the folder of each build of each crate. Cargo names them `build/PACKAGE/HASH/out`.
+fn output_folders() -> Vec<PathBuf> {
+    let test = std::env::current_exe().unwrap();
+    let packages = entries(test.ancestors().nth(4).unwrap());
+    packages.flat_map(|package| entries(&package)).map(|build| build.join("out")).collect()
+}
+
+/// Returns the metadata of the latest build of this checkout's library that is not newer than this test.
+fn library(folders: &[PathBuf]) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let modified = |path: &Path| fs::metadata(path).unwrap().modified().unwrap();
     let mut builds = Vec::new();
-    for entry in fs::read_dir(test.parent().unwrap()).unwrap() {
-        let path = entry.unwrap().path();
+    for path in folders.iter().flat_map(|folder| entries(folder)) {
         let name = path.file_name().unwrap().to_str().unwrap();
         let Some(hash) = name.strip_prefix("libdatad_gossip-").and_then(|rest| rest.strip_suffix(".rlib")) else {
             continue;
@@ -38,7 +48,8 @@ fn library() -> PathBuf {
             builds.push(path);
         }
     }
-    builds.into_iter().max_by_key(|path| modified(path)).expect("the library is beside its test")
+    let latest = builds.into_iter().max_by_key(|path| modified(path));
+    latest.expect("the library is built with its test").with_extension("rmeta")
 }
 
 /// Checks a program with clippy, and returns its warnings and errors, one on each line.
@@ -46,12 +57,12 @@ fn diagnostics(source: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("Cargo.toml"), MANIFEST).unwrap();
     fs::write(folder.path().join("lib.rs"), source).unwrap();
-    let library = library();
+    let folders = output_folders();
     let mut clippy = Command::new(Path::new(env!("CARGO")).with_file_name("clippy-driver"));
     clippy.current_dir(&folder).env("CARGO_MANIFEST_DIR", folder.path()).env("CARGO", env!("CARGO"));
     clippy.args(["lib.rs", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=short"]);
-    clippy.arg(format!("--extern=cluster={}", library.display()));
-    clippy.arg(format!("-Ldependency={}", library.parent().unwrap().display()));
+    clippy.arg(format!("--extern=cluster={}", library(&folders).display()));
+    clippy.args(folders.iter().map(|folder| format!("-Ldependency={}", folder.display())));
     let output = clippy.output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() || text.contains("error"), "{}: {text}", output.status);
