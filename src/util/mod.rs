@@ -8,6 +8,7 @@
 //! | `codec` | message framing and bincode |
 //! | `expiry_map` | a deadline for each key, in order of time |
 //! | `fair_semaphore` | a concurrency limit that no single caller can exhaust |
+//! | `header` | header values with letters beyond ASCII |
 //! | `keyed_window` | a concurrency limit under which a slow key delays only its own callers |
 //! | `log_throttle` | one line a minute for a warning that repeats |
 //! | `memory` | the memory budget, and a cache that shares it |
@@ -23,6 +24,7 @@ pub(crate) mod codec;
 pub(crate) mod crypto;
 pub(crate) mod expiry_map;
 pub(crate) mod fair_semaphore;
+pub(crate) mod header;
 pub(crate) mod keyed_window;
 pub(crate) mod log_throttle;
 pub(crate) mod memory;

@@ -22,7 +22,7 @@ use crate::{
     request::{Undelivered, deliver_to, service},
     route_error::AttemptError,
     runtime::Shared,
-    util::body::buffer_prefix,
+    util::{body::buffer_prefix, header::header_value},
 };
 
 /// The size limit of a reply: one value and its envelope.
@@ -150,7 +150,7 @@ async fn send_as_message(
     let mut retry = Retry::default();
     let response = loop {
         // Each method counts as a client of its own, so that slow calls cannot take all streams from quick ones.
-        let request = Request::post(&call.path).header(CLIENT, method);
+        let request = Request::post(&call.path).header(CLIENT, header_value(method)?);
         let request = request.extension(ToHandler { may_repeat: true }).body(full(call.body.clone()))?;
         match deliver_to(shared, node, &call.key, request).await {
             Ok(response) => break response,

@@ -10,7 +10,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use sha2::{Digest, Sha256};
 
-use crate::key::Key;
+use crate::{key::Key, util::header::header_value};
 
 /// A self-contained page. Its script loads the data from the admin API.
 const PAGE: &str = include_str!("page.html");
@@ -65,7 +65,7 @@ pub(crate) fn redirect<B>(request: &Request<B>) -> Option<Response> {
     // An application's router has removed the path below which it serves the gateway.
     let prefix = request.extensions().get::<NestedPath>().map_or("", |nested| nested.as_str().trim_end_matches('/'));
     let to = format!("{prefix}{to}");
-    let location = HeaderValue::from_str(&to).ok()?;
+    let location = header_value(&to).ok()?;
     let headers = [(header::LOCATION, location), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     Some((StatusCode::TEMPORARY_REDIRECT, headers, format!("see {to}\n")).into_response())
 }

@@ -48,6 +48,7 @@ use crate::{
         reloadable::{POLL_INTERVAL, Reloadable, file_error},
     },
     syntax::{der::expiry_times, read_pem},
+    util::header::header_value,
 };
 
 /// Concurrent handshakes. A further one evicts the oldest, so that silent clients cannot lock others out.
@@ -312,7 +313,8 @@ async fn redirect(request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, 
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     let moved = host.and_then(|host| {
         let to = Response::builder().status(StatusCode::PERMANENT_REDIRECT);
-        to.header(header::LOCATION, format!("https://{host}{path}")).body(Empty::new()).ok()
+        let location = header_value(&format!("https://{host}{path}")).ok()?;
+        to.header(header::LOCATION, location).body(Empty::new()).ok()
     });
     Ok(moved.unwrap_or_else(|| {
         let mut refusal = Response::new(Empty::new());

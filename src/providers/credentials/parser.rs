@@ -11,6 +11,7 @@ use super::{
 use crate::{
     providers::app_key::AppKey,
     syntax::lines::{Dialect, Line, ParseError, Word, lines},
+    util::header::header_value,
 };
 
 #[derive(Default)]
@@ -104,7 +105,7 @@ fn lint(host: &str, user: &str, secret: &Line<'_>) -> Option<&'static str> {
 }
 
 fn sensitive(text: &str) -> Result<HeaderValue, &'static str> {
-    let mut value = HeaderValue::from_str(text).map_err(|_| "the token is not a valid header value")?;
+    let mut value = header_value(text).map_err(|_| "the token is not a valid header value")?;
     value.set_sensitive(true);
     Ok(value)
 }

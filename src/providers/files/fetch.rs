@@ -36,6 +36,7 @@ use crate::{
         Expected, STREAM_AFTER, is_intact,
         multi_source::{self, FetchRange},
     },
+    util::header::header_value,
 };
 
 /// The number of concurrent downloads for one key.
@@ -404,7 +405,7 @@ fn unavailable(error: impl std::fmt::Display) -> UpdateError {
 /// Returns the source's content type if it is specific, otherwise the one that the name suggests.
 fn content_type(name: &Key, representation: &Representation) -> String {
     let vague = |text: &&String| !representation.is_exact && text.ends_with("/octet-stream");
-    let valid = |text: &&String| http::HeaderValue::from_str(text).is_ok();
+    let valid = |text: &&String| header_value(text).is_ok();
     match representation.content_type.as_ref().filter(valid).filter(|text| !vague(text)) {
         Some(text) => text.clone(),
         None => mime_guess::from_path(name.as_str()).first_or_octet_stream().essence_str().to_owned(),

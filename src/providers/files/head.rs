@@ -8,6 +8,7 @@ use super::manifest::Object;
 use crate::{
     provider::header_names::{REVISED, SHA256},
     providers::parts::{self, CONDITIONS, Head},
+    util::header::header_value,
 };
 
 /// Returns the response without its body, and the byte range to send, if any.
@@ -18,14 +19,14 @@ pub(super) fn head_of(request: &Parts, object: &Object) -> io::Result<Head> {
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
         for (name, value) in object.headers.iter().filter(|(name, _)| *name != REVISED.as_str()) {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(io::Error::other)?;
-            headers.insert(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
+            headers.insert(name, header_value(value).map_err(io::Error::other)?);
         }
     }
     if request.headers.contains_key(SHA256) {
         headers.insert(SHA256, HeaderValue::from_str(&object.sha256).map_err(io::Error::other)?);
     }
     if status.is_success() {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_str(&object.content_type).map_err(io::Error::other)?);
+        headers.insert(header::CONTENT_TYPE, header_value(&object.content_type).map_err(io::Error::other)?);
     }
     Ok((response, range))
 }

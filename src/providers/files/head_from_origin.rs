@@ -3,7 +3,7 @@
 //! The response must agree with a holder's, so it omits headers that depend on the content, such as a generated `ETag`.
 
 use headers::{AcceptRanges, ContentLength, HeaderMapExt, LastModified};
-use http::{HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderName, Response, StatusCode, header, request::Parts};
 use tokio::time::Instant;
 
 use super::{
@@ -16,6 +16,7 @@ use crate::{
     key::Key,
     provider::{Body, UpdateError, empty, expiry::Lifetime, tier::OriginCall},
     providers::parts::{Outcome, decide},
+    util::header::header_value,
 };
 
 /// Preconditions, which may need an `ETag`.
@@ -78,10 +79,10 @@ fn head_of(key: &Key, metadata: Metadata, representation: Representation, reques
     }
     headers.typed_insert(AcceptRanges::bytes());
     for (name, value) in &known.headers {
-        headers.insert(HeaderName::from_bytes(name.as_bytes()).ok()?, HeaderValue::from_str(value).ok()?);
+        headers.insert(HeaderName::from_bytes(name.as_bytes()).ok()?, header_value(value).ok()?);
     }
     if status == StatusCode::OK {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_str(&known.content_type).ok()?);
+        headers.insert(header::CONTENT_TYPE, header_value(&known.content_type).ok()?);
         if let Some(size) = size {
             headers.typed_insert(ContentLength(size));
         }

@@ -23,6 +23,7 @@ use crate::{
         parts::{Validators, are_valid},
         version_of,
     },
+    util::header::header_value,
 };
 
 /// The format version. A key with any other version is fetched again.
@@ -147,9 +148,9 @@ impl Manifest {
 impl Object {
     fn is_intact(&self) -> bool {
         let is_header = |(name, value): (&String, &String)| {
-            http::HeaderName::from_lowercase(name.as_bytes()).is_ok() && http::HeaderValue::from_str(value).is_ok()
+            http::HeaderName::from_lowercase(name.as_bytes()).is_ok() && header_value(value).is_ok()
         };
-        let is_type = http::HeaderValue::from_str(&self.content_type).is_ok();
+        let is_type = header_value(&self.content_type).is_ok();
         is_sha256(&self.sha256) && are_valid(&self.sums, self.size) && is_type && self.headers.iter().all(is_header)
     }
 
@@ -226,6 +227,15 @@ mod tests {
             headers: BTreeMap::new(),
         };
         Manifest::new(key("a"), [("b/c".to_owned(), object)].into())
+    }
+
+    #[test]
+    fn stored_headers_may_have_letters_beyond_ascii() {
+        let mut written = manifest(&"0a".repeat(32));
+        let object = written.objects.get_mut("b/c").unwrap();
+        object.content_type = "text/plain; name=größe".to_owned();
+        object.headers.insert("content-disposition".to_owned(), "attachment; filename=größe".to_owned());
+        assert_eq!(Manifest::parse(&written.to_bytes(), &key("a")), Ok(written));
     }
 
     #[test]

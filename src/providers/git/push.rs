@@ -79,7 +79,7 @@ impl<'a> Write<'a> {
         };
         Response::builder()
             .status(StatusCode::TEMPORARY_REDIRECT)
-            .header(header::LOCATION, location)
+            .header(header::LOCATION, location.as_bytes())
             .header(header::CACHE_CONTROL, "no-store")
             .body(empty())
             .unwrap_or_else(|_| self.error(StatusCode::BAD_REQUEST, "the request path is not a valid redirect target"))

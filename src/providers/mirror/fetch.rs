@@ -33,6 +33,7 @@ use crate::{
         },
         parts::ByteStream,
     },
+    util::header::header_value,
 };
 
 /// Precedes the origin's `ETag` in the validator of a document, so that clients get a tag of the rewritten content instead.
@@ -155,7 +156,7 @@ impl Fetch<'_> {
     }
 
     pub(super) fn set(&mut self, name: HeaderName, value: &str) {
-        self.headers.extend(HeaderValue::from_str(value).ok().map(|value| (name, value)));
+        self.headers.extend(header_value(value).ok().map(|value| (name, value)));
     }
 
     pub(super) async fn send(&self, url: &Url) -> Result<Fetched, UpdateError> {
@@ -249,7 +250,7 @@ impl Fetched {
     /// Returns the headers that were chosen to be stored.
     pub(super) fn kept(&self) -> HeaderMap {
         let kept = self.response.extensions().get().into_iter().flat_map(|KeptHeaders(kept)| kept);
-        kept.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect()
+        kept.filter_map(|(name, value)| Some((name.parse().ok()?, header_value(value).ok()?))).collect()
     }
 
     /// Makes the download fail unless it has this format. One that is verified or rewritten needs no further check.

@@ -29,6 +29,7 @@ use crate::{
     },
     providers::parts::plain,
     route_error::RouteError,
+    util::header::header_value,
 };
 
 pub(super) struct MirrorFrontend {
@@ -90,7 +91,7 @@ impl MirrorFrontend {
         // Not all clients resolve a relative link to the next page.
         if let Some(rest) = headers.get(header::LINK).and_then(|link| link.to_str().ok()?.strip_prefix("<?")) {
             let link = format!("<{}{}?{rest}", exchange.cluster_url()?, request.uri.path());
-            headers.insert(header::LINK, link.parse().map_err(|error| exchange.failure(error))?);
+            headers.insert(header::LINK, header_value(&link).map_err(|error| exchange.failure(error))?);
         }
         Ok(response)
     }

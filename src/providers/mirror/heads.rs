@@ -9,6 +9,7 @@ use crate::{
     key::Key,
     provider::{Answer, Body, CacheOutcome, ServedBy, empty},
     providers::parts::CONDITIONS,
+    util::header::header_value,
 };
 
 const KEPT: [&str; 8] = [
@@ -62,7 +63,7 @@ pub(super) fn response(answer: &Answer) -> Response<Body> {
 pub(super) fn decode(text: &str) -> HeaderMap {
     let decode = |line: &str| {
         let (name, value) = line.split_once(':')?;
-        Some((name.parse().ok()?, value.parse().ok()?))
+        Some((name.parse().ok()?, header_value(value).ok()?))
     };
     text.lines().filter_map(decode).collect()
 }

@@ -70,8 +70,9 @@ impl Mock {
 type Script = dyn Fn(&Received) -> Option<Response> + Send + Sync;
 
 pub(crate) fn response(status: u16, headers: &[(&str, &str)], body: impl Into<Body>) -> Response {
-    let builder =
-        headers.iter().fold(Response::builder().status(status), |builder, (name, value)| builder.header(*name, *value));
+    let builder = headers
+        .iter()
+        .fold(Response::builder().status(status), |builder, (name, value)| builder.header(*name, value.as_bytes()));
     builder.body(body.into()).unwrap()
 }
 

@@ -15,6 +15,7 @@ use crate::{
         git::protocol::object::number,
         parts::{Validators, head_of},
     },
+    util::header::header_value,
 };
 
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
@@ -25,7 +26,7 @@ pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Builds a JSON response, with a `Link` header if there is a next page.
 pub(super) fn json(document: &impl Serialize, next: Option<&str>) -> Response<Bytes> {
     let mut response = typed(Response::new(json_line(document)), "application/json");
-    let link = next.and_then(|url| HeaderValue::try_from(format!("<{url}>; rel=\"next\"")).ok());
+    let link = next.and_then(|url| header_value(&format!("<{url}>; rel=\"next\"")).ok());
     response.headers_mut().extend(link.map(|link| (header::LINK, link)));
     response
 }

@@ -37,6 +37,7 @@ use crate::{
         },
         parts::ByteStream,
     },
+    util::header::header_value,
 };
 
 /// The size limit of a batch response: a thousand signed links with their headers.
@@ -177,6 +178,6 @@ impl<'a> Server<'a> {
 }
 
 fn headers_of(download: &Download) -> Option<HeaderMap> {
-    let parse = |(name, value): (&String, &String)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?));
+    let parse = |(name, value): (&String, &String)| Some((name.parse::<HeaderName>().ok()?, header_value(value).ok()?));
     download.header.iter().flatten().map(parse).collect()
 }

@@ -25,6 +25,7 @@ use crate::{
         stale,
     },
     route_error::RouteError,
+    util::header::header_value,
 };
 
 /// Adds the earlier targets to a fetched pointer. They are also in its validator, which is all that the next fetch gets.
@@ -53,7 +54,7 @@ pub(in crate::providers::mirror) async fn record_targets(
         // This makes a rename a change.
         targets.push(String::new());
     }
-    let tag = HeaderValue::try_from(format!("W/\"{}\"", targets.join(",")));
+    let tag = header_value(&format!("W/\"{}\"", targets.join(",")));
     pointer.response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
 }
 

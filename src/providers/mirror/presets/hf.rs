@@ -51,6 +51,7 @@ use crate::{
         origin::client::read_body,
     },
     route_error::RouteError,
+    util::header::header_value,
 };
 
 const COMMIT: &str = "x-repo-commit";
@@ -348,7 +349,9 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
             response.headers().get(COMMIT).and_then(|commit| commit.to_str().ok()).filter(|_| may_fall_back)
         {
             let url = format!("{}/{}", exchange.mirror_url()?, to_url(&format!("{repository}/resolve/{commit}{file}")));
-            response.headers_mut().insert(header::LOCATION, url.parse().map_err(|error| exchange.failure(error))?);
+            response
+                .headers_mut()
+                .insert(header::LOCATION, header_value(&url).map_err(|error| exchange.failure(error))?);
         }
         Ok(response)
     };

@@ -40,6 +40,7 @@ use crate::{
         },
         parts::plain,
     },
+    util::header::header_value,
 };
 
 const PREFER_JSON: &str =
@@ -140,7 +141,7 @@ impl Preset for Pypi {
             return exchange.serve_document().await;
         }
         // The relative links need the final slash.
-        let location = format!("{}/", file_name(requested)).parse().map_err(|error| exchange.failure(error))?;
+        let location = header_value(&format!("{}/", file_name(requested))).map_err(|error| exchange.failure(error))?;
         let mut response = plain(StatusCode::MOVED_PERMANENTLY, "");
         response.headers_mut().insert(header::LOCATION, location);
         Ok(response)

@@ -29,6 +29,7 @@ use crate::{
         rules::Lifetime,
     },
     route_error::RouteError,
+    util::header::header_value,
 };
 
 /// Precedes the path in the key of a pointer. Its content is the `HASH/FILE` of the file.
@@ -63,7 +64,7 @@ pub(super) async fn serve(exchange: &Exchange<'_>, project: &str, path: &str) ->
         let location = format!("{root}files/{project}/{}", to_url(&name));
         response
             .headers_mut()
-            .insert(header::CONTENT_LOCATION, location.parse().map_err(|error| exchange.failure(error))?);
+            .insert(header::CONTENT_LOCATION, header_value(&location).map_err(|error| exchange.failure(error))?);
     }
     Ok(response)
 }
