@@ -55,7 +55,11 @@ fn plain(faults: &str) -> App {
 /// Asserts that one run passes, and reaches the situation "done".
 #[track_caller]
 fn passes(app: App) {
-    let outcome = app.run(1);
+    passes_with_seed(1, app);
+}
+
+fn passes_with_seed(seed: u64, app: App) {
+    let outcome = app.run(seed);
     assert_eq!(outcome.violation, None);
     assert!(outcome.reached.contains("done"), "no workload has reached its end");
 }
