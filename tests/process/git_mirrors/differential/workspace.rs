@@ -136,6 +136,8 @@ async fn run_in(folder: &Path, command: &[String], url: &str) -> Result<BTreeSet
         ("reference", references(folder).await),
         ("fetched", fetched.join("\n")),
         ("commit", commits),
+        // It also lists commits that no reference reaches, which a later fetch may make visible.
+        ("shallow", read(folder, "shallow")),
         ("file", file),
     ];
     Ok(sections.iter().flat_map(|(kind, text)| text.lines().map(move |line| format!("{kind} {line}"))).collect())
