@@ -158,22 +158,18 @@ fn a_stalling_member_hands_over_its_actors_and_comes_back_without_old_values() {
 
 #[test]
 fn a_member_that_cannot_keep_a_connection_counts_as_paused() {
-    // With some seeds, it returns before its announcements have arrived, and delays calls. docs/guarantees.md states that limit.
-    passes_with_seed(
-        2,
-        pods(70, 0, &slow("n3", 1_000, 10..70)).workload(async |client, env| {
-            at(&env, 6).await;
-            read_all(&client).await;
-            if env.machine() == 0 {
-                add_to_all(&client, 1).await;
-                at(&env, 45).await;
-                let sums = add_to_all(&client, 0).await;
-                assert_eq!(client.actor_state_losses() > 0, sums.contains(&0));
-                assert_undisturbed(&client, &env, 68).await;
-                env.reach("done");
-            }
-        }),
-    );
+    passes(pods(70, 0, &slow("n3", 1_000, 10..70)).workload(async |client, env| {
+        at(&env, 6).await;
+        read_all(&client).await;
+        if env.machine() == 0 {
+            add_to_all(&client, 1).await;
+            at(&env, 45).await;
+            let sums = add_to_all(&client, 0).await;
+            assert_eq!(client.actor_state_losses() > 0, sums.contains(&0));
+            assert_undisturbed(&client, &env, 68).await;
+            env.reach("done");
+        }
+    }));
 }
 
 #[test]

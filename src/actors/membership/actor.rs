@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::{
     Parts,
     departed::{self, DepartedSync},
-    gossip::{Gossip, QuicTransport},
+    gossip::{Gossip, QuicTransport, SharedIdentities},
     identities::Identities,
     local_view::LocalView,
     message::Message,
@@ -58,6 +58,7 @@ pub(crate) struct Membership;
 pub(crate) struct State {
     local_view: LocalView,
     chitchat: ChitchatHandle,
+    identities: SharedIdentities,
     rng: StdRng,
     ticks: u32,
     seed_discovery: SeedDiscovery,
@@ -77,8 +78,8 @@ impl Actor for Membership {
         let Arguments { parts, incarnation, facts, inbox, mark } = args;
         let identity = own_identity(&parts.context.name, &parts.peers.net, incarnation);
         let profile = &parts.context.config.profile;
-        let identities = Identities::new(identity.clone(), gossip_memory(profile));
-        let transport = QuicTransport::new(parts.clone(), inbox, identities);
+        let identities = SharedIdentities::new(Identities::new(identity.clone(), gossip_memory(profile)));
+        let transport = QuicTransport::new(parts.clone(), inbox, identities.clone());
         let pairs = facts.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let chitchat = spawn_chitchat(chitchat_config(identity, profile), pairs, &transport).await?;
         let interval = parts.context.config.profile.gossip_interval;
@@ -91,8 +92,19 @@ impl Actor for Membership {
         let seed_discovery = SeedDiscovery::default();
         let departed = DepartedSync::default();
         let reaper = Reaper::default();
-        let mut state =
-            State { local_view, chitchat, rng, ticks: 0, seed_discovery, departed, reaper, health, stalls, suspicions };
+        let mut state = State {
+            local_view,
+            chitchat,
+            identities,
+            rng,
+            ticks: 0,
+            seed_discovery,
+            departed,
+            reaper,
+            health,
+            stalls,
+            suspicions,
+        };
         state.poll().await;
         Ok(state)
     }
@@ -326,7 +338,13 @@ impl State {
     fn detection(&self, id: &ChitchatId, state: &NodeState, alive: bool) -> Option<Detection> {
         let announced = state.get(GRACE_KEY).and_then(|seconds| seconds.parse().ok()).unwrap_or(0);
         let grace = self.health.grace_for(self.local_view.parts.context.uptime(), Duration::from_secs(announced));
-        Some(Detection { seen: observation(id, state, alive)?, heartbeat: state.heartbeat().into(), grace })
+        Some(Detection {
+            seen: observation(id, state, alive)?,
+            heartbeat: state.heartbeat().into(),
+            grace,
+            version: state.max_version(),
+            reported_version: self.identities.lock().reported_version(id),
+        })
     }
 
     /// Contacts all seeds if the node is isolated, otherwise one, which is enough to join separate

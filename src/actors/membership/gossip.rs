@@ -8,7 +8,10 @@
 //! **A remembered address leads only to a known member.** A node of another cluster with the same key may have got it since, and one
 //! exchange would merge the clusters. So an exchange starts only with a seed, or with the member that was meant.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, MutexGuard},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -36,14 +39,28 @@ pub(crate) fn gossip_channel() -> (mpsc::Sender<Gossip>, mpsc::Receiver<Gossip>)
     mpsc::channel(INBOX_MAX)
 }
 
+/// The socket writes them, and the membership actor reads them.
+#[derive(Clone)]
+pub(super) struct SharedIdentities(Arc<std::sync::Mutex<Identities>>);
+
+impl SharedIdentities {
+    pub(super) fn new(identities: Identities) -> Self {
+        Self(Arc::new(identities.into()))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Identities> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
 /// Opens the one socket that chitchat asks for.
 pub(super) struct QuicTransport {
     node: Arc<Parts>,
-    parts: Mutex<Option<(mpsc::Receiver<Gossip>, Identities)>>,
+    parts: Mutex<Option<(mpsc::Receiver<Gossip>, SharedIdentities)>>,
 }
 
 impl QuicTransport {
-    pub(super) fn new(node: Parts, inbox: mpsc::Receiver<Gossip>, identities: Identities) -> Self {
+    pub(super) fn new(node: Parts, inbox: mpsc::Receiver<Gossip>, identities: SharedIdentities) -> Self {
         Self { node: Arc::new(node), parts: Mutex::new(Some((inbox, identities))) }
     }
 }
@@ -60,7 +77,7 @@ impl Transport for QuicTransport {
 struct QuicSocket {
     node: Arc<Parts>,
     inbox: mpsc::Receiver<Gossip>,
-    identities: Identities,
+    identities: SharedIdentities,
     origin: Instant,
 }
 
@@ -74,7 +91,7 @@ impl Socket for QuicSocket {
             return Ok(());
         }
         let is_for_anyone = !matches!(message, ChitchatMessage::Syn { .. }) || take_seed(&self.node, to);
-        let gossiped = if is_for_anyone { Vec::new() } else { self.identities.names_at(to) };
+        let gossiped = if is_for_anyone { Vec::new() } else { self.identities.lock().names_at(to) };
         let node = self.node.clone();
         self.node.peers.net.gossip(to, bytes.into(), move |name| {
             is_for_anyone || gossiped.iter().any(|other| other == name.as_str()) || is_known(&node, to, name)
@@ -86,7 +103,7 @@ impl Socket for QuicSocket {
         loop {
             // The other end closes only when the node stops; there is nothing to report then.
             let Some((from, bytes)) = self.inbox.recv().await else { return std::future::pending().await };
-            let Some(sifted) = self.identities.sift(self.origin.elapsed(), from, &bytes) else {
+            let Some(sifted) = self.identities.lock().sift(self.origin.elapsed(), from, &bytes) else {
                 debug!(%from, "malformed gossip dropped");
                 continue;
             };

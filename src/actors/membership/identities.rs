@@ -38,6 +38,8 @@ struct Seen {
     /// When its heartbeat last grew, on the node's monotonic clock.
     grew: Duration,
     admitted: bool,
+    /// The highest version of its state in any digest.
+    version: u64,
 }
 
 /// The identities in recent digests.
@@ -55,7 +57,7 @@ impl Identities {
     /// Creates the filter. `gossip_ttl` is how long chitchat gossips an identity after its last heartbeat.
     pub(super) fn new(own: ChitchatId, gossip_ttl: Duration) -> Self {
         let bytes = own.serialized_len() + STANDING_BYTES;
-        let itself = Seen { heartbeat: u64::MAX, grew: Duration::MAX, admitted: true };
+        let itself = Seen { heartbeat: u64::MAX, grew: Duration::MAX, admitted: true, version: 0 };
         Self { gossip_ttl, seen: BTreeMap::from([(own, itself)]), bytes, waiting: 0 }
     }
 
@@ -83,11 +85,23 @@ impl Identities {
         let mut sifted = head.to_vec();
         u16::try_from(entries.len()).ok()?.serialize(&mut sifted);
         for (id, _, standing) in entries {
+            self.note_version(&id, u64::from_le_bytes(*standing.last_chunk()?));
             id.serialize(&mut sifted);
             sifted.extend(standing);
         }
         sifted.extend(rest);
         Some(sifted)
+    }
+
+    /// Returns the highest version of the state of `id` that a digest has named.
+    pub(super) fn reported_version(&self, id: &ChitchatId) -> u64 {
+        self.seen.get(id).map_or(0, |seen| seen.version)
+    }
+
+    fn note_version(&mut self, id: &ChitchatId, version: u64) {
+        if let Some(seen) = self.seen.get_mut(id) {
+            seen.version = seen.version.max(version);
+        }
     }
 
     /// Returns the names of the admitted identities with this address.
@@ -151,7 +165,7 @@ impl Identities {
                 } else {
                     return false;
                 }
-                self.seen.insert(id.clone(), Seen { heartbeat, grew: now, admitted });
+                self.seen.insert(id.clone(), Seen { heartbeat, grew: now, admitted, version: 0 });
                 admitted
             }
         }
@@ -200,6 +214,13 @@ mod tests {
         }
         "datad".serialize(&mut bytes);
         bytes
+    }
+
+    #[test]
+    fn the_version_in_a_digest_is_remembered() {
+        let mut identities = identities();
+        left(&mut identities, 0, "a", &[(id("a", 1), 7)]);
+        assert_eq!([1, 2].map(|incarnation| identities.reported_version(&id("a", incarnation))), [3, 0]);
     }
 
     /// Returns the names and incarnations that the filter leaves in such a message.

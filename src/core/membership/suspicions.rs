@@ -1,4 +1,7 @@
 //! Keeps members alive for a [grace period](super::local_health) after the failure detector has given up on them.
+//!
+//! Also keeps a member dead until its announcements have caught up. Its heartbeat travels ahead of them, and calls would wait for one that
+//! has stepped aside meanwhile.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,11 +28,25 @@ pub(crate) struct Detection {
     pub(crate) seen: Observation,
     pub(crate) heartbeat: u64,
     pub(crate) grace: Duration,
+    /// The version of its announcements that this node has.
+    pub(crate) version: u64,
+    /// The highest version that any node has reported.
+    pub(crate) reported_version: u64,
 }
 
-/// The members that count as alive.
+/// The members that count as alive, and those that once did.
 #[derive(Debug, Default)]
-pub(crate) struct Suspicions(BTreeMap<NodeName, Live>);
+pub(crate) struct Suspicions {
+    live: BTreeMap<NodeName, Live>,
+    dead: BTreeMap<NodeName, Dead>,
+}
+
+#[derive(Debug)]
+struct Dead {
+    incarnation: u64,
+    /// The version that was reported when its heartbeats came back. Later ones do not count, or a slow member could never catch up.
+    awaited_version: Option<u64>,
+}
 
 #[derive(Debug)]
 struct Live {
@@ -43,19 +60,26 @@ impl Suspicions {
     ///
     /// `detections` must be sorted by name and incarnation.
     pub(crate) fn review(&mut self, now: Duration, detections: Vec<Detection>) -> Vec<Observation> {
-        let before = std::mem::take(&mut self.0);
+        let before = std::mem::take(self);
         let mut observations = Vec::with_capacity(detections.len());
         let mut detections = detections.into_iter().peekable();
-        while let Some(Detection { mut seen, heartbeat, grace }) = detections.next() {
+        while let Some(Detection { mut seen, heartbeat, grace, version, reported_version }) = detections.next() {
+            let incarnation = seen.incarnation;
             let has_restarted = detections.peek().is_some_and(|next| next.seen.name == seen.name);
-            let suspected_since = before
-                .get(&seen.name)
-                .filter(|live| !seen.alive && !has_restarted && live.incarnation == seen.incarnation)
+            let live = before.live.get(&seen.name).filter(|live| live.incarnation == incarnation);
+            let dead = before.dead.get(&seen.name).filter(|dead| dead.incarnation == incarnation);
+            let suspected_since = live
+                .filter(|_| !seen.alive && !has_restarted)
                 // The detector needs two heartbeats in a row to change its verdict, but one is a sign of life.
                 .map(|live| live.suspected_since.filter(|_| live.heartbeat == heartbeat).unwrap_or(now));
+            let awaited_version =
+                dead.filter(|_| seen.alive).map(|dead| dead.awaited_version.unwrap_or(reported_version));
             seen.alive |= suspected_since.is_some_and(|since| now < since + grace);
+            seen.alive &= awaited_version.is_none_or(|awaited| version >= awaited);
             if seen.alive {
-                self.0.insert(seen.name.clone(), Live { incarnation: seen.incarnation, heartbeat, suspected_since });
+                self.live.insert(seen.name.clone(), Live { incarnation, heartbeat, suspected_since });
+            } else if live.is_some() || dead.is_some() {
+                self.dead.insert(seen.name.clone(), Dead { incarnation, awaited_version });
             }
             observations.push(seen);
         }
@@ -72,7 +96,7 @@ mod tests {
         let name = NodeName::new("a").unwrap();
         let address = ([127, 0, 0, 1], 1).into();
         let seen = Observation { name, incarnation, address, alive, facts: facts(AdvertisedState::Serving) };
-        Detection { seen, heartbeat, grace: Duration::from_secs(grace_seconds) }
+        Detection { seen, heartbeat, grace: Duration::from_secs(grace_seconds), version: 1, reported_version: 1 }
     }
 
     /// Returns whether a member that was alive still is, in each second of suspicion with this heartbeat and grace.
@@ -95,6 +119,26 @@ mod tests {
     fn a_suspect_dies_after_a_grace_period_without_any_heartbeat() {
         assert_eq!(suspected([(0, 2); 3]), [true, true, false]);
         assert_eq!(suspected([(0, 2), (1, 2), (1, 2), (1, 2)]), [true, true, true, false]);
+    }
+
+    /// Returns whether a member counts as alive after each verdict, with its version here and the reported one.
+    fn verdicts<const N: usize>(rounds: [(bool, u64, u64); N]) -> [bool; N] {
+        let mut suspicions = Suspicions::default();
+        rounds.map(|(alive, version, reported_version)| {
+            let detection = Detection { version, reported_version, ..detection(1, alive, 0, 0) };
+            suspicions.review(Duration::ZERO, vec![detection])[0].alive
+        })
+    }
+
+    #[test]
+    fn a_dead_member_returns_with_the_announcements_that_it_had_by_then() {
+        let rounds = [(true, 1, 1), (false, 1, 1), (true, 1, 5), (true, 4, 6), (true, 5, 7)];
+        assert_eq!(verdicts(rounds), [true, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_member_that_has_not_died_may_lag_behind() {
+        assert_eq!(verdicts([(false, 1, 2), (true, 1, 3), (true, 1, 4)]), [false, true, true]);
     }
 
     #[test]
