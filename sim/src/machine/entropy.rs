@@ -138,9 +138,12 @@ mod interpose {
         fifth: c_long,
         sixth: c_long,
     ) -> c_long {
+        // mimalloc seeds a thread's heap with this flag. Whether and when it does depends on other threads, so it must not shift the
+        // numbers of a run.
+        let is_for_run = number == libc::SYS_getrandom && third as c_uint != libc::GRND_NONBLOCK;
         // SAFETY: passed on from the caller.
         unsafe {
-            if number == libc::SYS_getrandom && fill(first as *mut u8, second as usize) {
+            if is_for_run && fill(first as *mut u8, second as usize) {
                 return second;
             }
             checked(raw(number, [first, second, third, fourth, fifth, sixth]))
@@ -221,5 +224,25 @@ mod tests {
         };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn an_allocator_that_seeds_itself_does_not_shift_the_numbers_of_a_run() {
+        if !is_supported() {
+            return;
+        }
+        let draw = |key_bytes: usize| {
+            thread::spawn(move || {
+                enter(1);
+                let mut key = [0u8; 32];
+                // SAFETY: `key` has space for that many bytes.
+                unsafe { libc::syscall(libc::SYS_getrandom, key.as_mut_ptr(), key_bytes, libc::GRND_NONBLOCK) };
+                RandomState::new().hash_one(1)
+            })
+            .join()
+            .unwrap()
+        };
+        assert_eq!(draw(0), draw(32));
     }
 }
