@@ -65,32 +65,31 @@ wire_crates() { # wire_crates COMMIT
 build_release() { # build_release COMMIT
   earlier=$PWD/target/datad-gossip-$1
   [ ! -x "$earlier" ] || return 0
-  # Today's lock file would hide an incompatible update of these crates.
-  diff <(wire_crates "$1") <(wire_crates HEAD) || { echo "build $1 with its own lock file, as $earlier" >&2 && return 1; }
+  # Older releases use the manifests of the last one, so that they share its dependencies. That must not hide a change of the protocol.
+  diff <(wire_crates "$1") <(wire_crates "$last_release") || { echo "build $1 with its own lock file, as $earlier" >&2 && return 1; }
   rm -rf target/earlier
   mkdir -p target/earlier
   git archive "$1" | tar -x --touch -C target/earlier
-  # Today's manifests share all dependencies with the tests. Another version keeps the rest apart.
-  version=$(sed -nE 's/^version = "([0-9]+\.[0-9]+)\..*/\1.997/p' target/earlier/Cargo.toml)
-  git archive HEAD benches build.rs examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
+  version=$(sed -nE 's/^version = "(.*)"/\1/p' target/earlier/Cargo.toml)
+  git archive "$last_release" benches build.rs examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
   # A release that has the attributes keeps its own.
-  git archive HEAD macros | tar -x --touch --skip-old-files -C target/earlier
+  git archive "$last_release" macros | tar -x --touch --skip-old-files -C target/earlier
   sed -i '/^datad-gossip-macros = /s/, version = "[^"]*"//' target/earlier/Cargo.toml
   rm -rf target/earlier/.cargo
   sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
-  # An example enables the same features of dependencies as the tests do.
   local examples=target/earlier/examples
   printf '//! Empty.\nfn main() {}\n' | tee "$examples"/{counter,cache,message}_node.rs >"$examples/account_node.rs"
   ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$examples"
   ! git merge-base --is-ancestor 9e206ce9 "$1" || cp tests/fixtures/released/cache_node.rs "$examples"
   ! git merge-base --is-ancestor b75b71cf "$1" || cp tests/fixtures/released/account_node.rs "$examples"
   ! git merge-base --is-ancestor be81e8b2 "$1" || cp tests/fixtures/released/message_node.rs "$examples"
-  (cd target/earlier && cargo build --quiet --profile test "${all[@]}" --bin datad-gossip --example={counter,cache,account,message}_node --target-dir ../)
-  cp target/debug/examples/account_node "$earlier-accounts"
-  cp target/debug/examples/message_node "$earlier-messages"
-  cp target/debug/examples/counter_node "$earlier-actors"
-  cp target/debug/examples/cache_node "$earlier-caches"
-  mv target/debug/datad-gossip "$earlier"
+  local built=$PWD/target/releases
+  (cd target/earlier && cargo build --quiet --profile test --all-features --bin datad-gossip --example={counter,cache,account,message}_node --target-dir "$built")
+  cp "$built/debug/examples/account_node" "$earlier-accounts"
+  cp "$built/debug/examples/message_node" "$earlier-messages"
+  cp "$built/debug/examples/counter_node" "$earlier-actors"
+  cp "$built/debug/examples/cache_node" "$earlier-caches"
+  cp "$built/debug/datad-gossip" "$earlier"
 }
 
 install_clients() {

@@ -42,7 +42,7 @@ program() {
   build_program
 }
 
-# The last release and the tests. The former replaces the programs in target/debug for a moment, so no test may run beside this.
+# The last release and the tests.
 binaries() {
   build_release "$last_release"
   build_tests

@@ -35,20 +35,13 @@ fn output_folders() -> Vec<PathBuf> {
 fn library(folders: &[PathBuf]) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let modified = |path: &Path| fs::metadata(path).unwrap().modified().unwrap();
-    let mut builds = Vec::new();
-    for path in folders.iter().flat_map(|folder| entries(folder)) {
+    let is_library = |path: &PathBuf| {
         let name = path.file_name().unwrap().to_str().unwrap();
-        let Some(hash) = name.strip_prefix("libdatad_gossip-").and_then(|rest| rest.strip_suffix(".rlib")) else {
-            continue;
-        };
-        // The release check builds earlier releases into the same folder.
-        let sources = fs::read_to_string(path.with_file_name(format!("datad_gossip-{hash}.d"))).unwrap_or_default();
-        let version = concat!("CARGO_PKG_VERSION=", env!("CARGO_PKG_VERSION"), "\n");
-        if sources.contains(version) && modified(&path) <= modified(&test) {
-            builds.push(path);
-        }
-    }
-    let latest = builds.into_iter().max_by_key(|path| modified(path));
+        name.starts_with("libdatad_gossip-") && name.ends_with(".rlib")
+    };
+    let files = folders.iter().flat_map(|folder| entries(folder));
+    let builds = files.filter(is_library).filter(|path| modified(path) <= modified(&test));
+    let latest = builds.max_by_key(|path| modified(path));
     latest.expect("the library is built with its test").with_extension("rmeta")
 }
 
