@@ -12,6 +12,8 @@ CLIENTS = {
     "npm": (["npm", "pnpm"], ["npm_origin_lock", "pnpm_origin_lock"]),
     "pip": (["pip", "uv"], ["pip demo==$(cat $ROOT/newest)", "uv_origin_lock"]),
 }
+# pnpm prints neither the reason phrase nor the body of a response, as docs/control.md says.
+PNPM_REFUSAL = "Tarball server returned HTTP 403"
 
 
 def control(lab: Lab, report: Report) -> None:
@@ -86,5 +88,6 @@ def check(report: Report, cluster: Cluster, workflow: Workflow, situation: str, 
             if error := workflow.install(lambda origin: Site(origin.url), locked).error:
                 raise Failure(f"fails at the origin too\n{error}")
             found = install(locked)
-            if not any(message in " ".join(found.error.split()) for message in messages):
+            expected = [PNPM_REFUSAL] if resolver == "pnpm" else messages
+            if not any(message in " ".join(found.error.split()) for message in expected):
                 raise Failure(f"{found.summary}, without the reason\n{found.error}")
