@@ -72,9 +72,6 @@ build_release() { # build_release COMMIT
   git archive "$1" | tar -x --touch -C target/earlier
   version=$(sed -nE 's/^version = "(.*)"/\1/p' target/earlier/Cargo.toml)
   git archive "$last_release" benches build.rs examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
-  # A release that has the attributes keeps its own.
-  git archive "$last_release" macros | tar -x --touch --skip-old-files -C target/earlier
-  sed -i '/^datad-gossip-macros = /s/, version = "[^"]*"//' target/earlier/Cargo.toml
   rm -rf target/earlier/.cargo
   sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
   local examples=target/earlier/examples
