@@ -96,6 +96,7 @@ def slow_writer(network: Network) -> None:
 def slow_host(network: Network) -> None:
     *healthy, slow = pods = Deployment(network).start(3)
     fill_carts(healthy[0])
+    eventually("the pod has its share", lambda: instances(slow) > 0 and sum(map(instances, pods)) == len(CARTS))
     require_price(pods, 1)
     before = loads(healthy)
     with stalling(lambda: [slow], seconds=1):
