@@ -27,6 +27,7 @@ list_unread() { # list_unread PART
   for script in artifacts ecosystems kubernetes platforms rolling; do
     [ "$1" = "$script" ] || echo "tests/release/$script"
   done
+  [ "$1" = platforms ] || echo tests/release/platforms-rustc
   [ "$1" = installs ] || echo tests/release/install
   [ "$1" = semver ] || echo tests/semver
   [ "$1" = bugs ] || echo sim/bugs
