@@ -131,7 +131,7 @@ impl Net {
                 if let (cause @ (Obstacle::ClusterKey | Obstacle::Certificate), reason) = refusal::explain(&error) {
                     self.failures.record(remote, cause, reason);
                 }
-                return Err(format!("it is not a member: {error}"));
+                return Err(format!("the handshake failed: {error}"));
             }
         };
         let refuse = |reason: String| {
