@@ -63,6 +63,11 @@ impl CacheMeta {
     }
 }
 
+/// Formats the maximum age that an entry node states.
+pub(crate) fn max_age_value(max_age: Duration) -> HeaderValue {
+    u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX).into()
+}
+
 /// Parses the maximum age that an entry node has stated, in milliseconds. `None` is any age.
 pub(crate) fn stated_max_age(value: &HeaderValue) -> Option<Duration> {
     value.to_str().ok()?.parse().ok().map(Duration::from_millis)

@@ -24,7 +24,7 @@ use crate::{
     key::Key,
     provider::{
         self, AT_LEAST, AtLeast, Body, CacheOutcome, Freshness, ServedBy, ToHandler, VALIDATION,
-        expiry::{ANY_AGE, Lifetime},
+        expiry::{ANY_AGE, Lifetime, max_age_value},
         header_names::{MAX_AGE, SPLIT},
         tier::is_confirmed_within,
         version_in,
@@ -156,7 +156,7 @@ async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, r
             Recheck::Partial => (Duration::ZERO, ServeStale::IfCheckFails),
         };
         router.policy.max_age = Some((max_age, serve_stale));
-        router.parts.headers.insert(MAX_AGE, u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX).into());
+        router.parts.headers.insert(MAX_AGE, max_age_value(max_age));
     }
     if let Some(response) = router.try_local() {
         return Ok(router.finish(here(shared), response));

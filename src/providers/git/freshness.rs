@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{CHECKED, Freshness, StalePolicy, VALIDATION},
+    provider::{CHECKED, Freshness, StalePolicy, VALIDATION, expiry::stated_max_age, header_names::MAX_AGE},
 };
 
 /// Long enough for the rotation of a token.
@@ -33,7 +33,14 @@ impl FreshnessPolicy {
         let is_command = request.method == Method::POST && is_upload_pack(request);
         // A fetch that is too long to keep cannot be repeated after a miss, so the mirror has to be current for it.
         let is_checked_fetch = is_command && (body.is_empty() || checked_scope(request, body).is_some());
-        if is_checked_fetch || is_listing(request, body) { self.of_references(key) } else { Freshness::Any }
+        if is_checked_fetch || is_listing(request, body) {
+            return self.of_references(key);
+        }
+        // An entry node that reaches no holder directly leaves it to this one to check a fetch that may deepen too little.
+        match request.headers.get(MAX_AGE).and_then(stated_max_age) {
+            Some(max_age) if is_command => Freshness::MaxAge(max_age, StalePolicy::Serve),
+            _ => Freshness::Any,
+        }
     }
 
     pub(super) fn of_references(&self, key: &Key) -> Freshness {

@@ -14,7 +14,7 @@ use crate::{
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{
-        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, REVOKED, Scope, VALIDATION, header_names::MAX_AGE,
+        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, REVOKED, Scope, VALIDATION, expiry, header_names::MAX_AGE,
         tier::report_age,
     },
     request::{
@@ -111,6 +111,10 @@ impl Router {
             Ok(None) => {
                 if self.may_delegate {
                     self.parts.headers.remove(VALIDATION);
+                    // The holder would give such a fetch no maximum age, and so repeat the response that is in doubt.
+                    if self.deepens() {
+                        self.parts.headers.insert(MAX_AGE, expiry::max_age_value(max_age));
+                    }
                 }
                 ValidationState::Delegated
             }

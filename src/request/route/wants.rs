@@ -54,10 +54,13 @@ impl Router {
 
     /// Returns whether the fallback may deepen too little although its references are the origin's.
     pub(super) fn lacks_shallow_commits(&self) -> bool {
+        self.validator().is_some() && self.selection.lacks_unnamed() && self.deepens()
+    }
+
+    /// Returns whether the request is a fetch that deepens the client's shallow commits.
+    pub(super) fn deepens(&self) -> bool {
         let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
-        self.validator().is_some()
-            && self.selection.lacks_unnamed()
-            && scoped.is_some_and(|(scoped, body)| scoped.deepens(&self.parts, body))
+        scoped.is_some_and(|(scoped, body)| scoped.deepens(&self.parts, body))
     }
 
     /// Has the validator fetch the client's shallow commits that no reference reaches. Returns `None` if it does not respond, and

@@ -1,19 +1,19 @@
 //! Links that drop all packets, between network namespaces.
 
-use std::process::Stdio;
+use std::{path::Path, process::Stdio};
 
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
-use super::super::harness::{Cluster, Network, PORT, QUICK, eventually};
+use super::super::harness::{Cluster, Network, PORT, QUICK, eventually, git, git_on};
 
 const KEYS: usize = 30;
 
-/// One machine for each node, and a last one with a web server as their origin.
+/// One machine for each node, and a last one if their origin is a web server.
 struct Machines {
     cluster: Cluster,
-    _origin: Child,
+    _origin: Option<Child>,
     network: Network,
 }
 
@@ -30,13 +30,27 @@ impl Machines {
         let url = format!("http://{origin}:8000");
         // Requests have to outlast the connect timeout for the origin.
         let config = format!("{}replicas = {replicas}\n", QUICK.replace("25s", "60s"));
-        let mut cluster = Cluster::start(0, &config, &["--files", &url]).await;
+        let cluster = Cluster::start(0, &config, &["--files", &url]).await;
         let files = cluster.folder().join("origin");
         std::fs::create_dir(&files).unwrap();
         (0..KEYS).for_each(|key| std::fs::write(files.join(key.to_string()), key.to_string()).unwrap());
         let mut server = command_on(&network, nodes + 1);
         server.args(["python3", "-m", "http.server", "--bind", &origin]).current_dir(files);
-        let _origin = server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let server = server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let machines = Self::launch(network, cluster, nodes, Some(server)).await;
+        eventually("the origin serves", async || machines.curl(1, &format!("{url}/0")).await == "0").await;
+        Some(machines)
+    }
+
+    /// Starts three nodes that keep one mirror of each repository in `origins`. All machines share the file system.
+    async fn with_repositories(origins: &Path) -> Option<Self> {
+        let network = Network::of(3)?;
+        let template = format!("file://{}/{{key}}", origins.display());
+        let cluster = Cluster::start(0, &format!("{QUICK}replicas = 1\n"), &["--git", &template]).await;
+        Some(Self::launch(network, cluster, 3, None).await)
+    }
+
+    async fn launch(network: Network, mut cluster: Cluster, nodes: usize, origin: Option<Child>) -> Self {
         for machine in 1..=nodes {
             let mut node = cluster.node(&format!("n{machine}"));
             node.without_seeds();
@@ -50,13 +64,12 @@ impl Machines {
             cluster.nodes.push(node);
         }
         join_all(cluster.nodes.iter().map(|node| node.until_ready())).await;
-        let machines = Self { cluster, _origin, network };
-        eventually("the origin serves", async || machines.curl(1, &format!("{url}/0")).await == "0").await;
+        let machines = Self { cluster, _origin: origin, network };
         for machine in 1..=nodes {
             eventually("all nodes serve", async || count(&machines.json(machine, "members").await, "serving") == nodes)
                 .await;
         }
-        Some(machines)
+        machines
     }
 
     fn cut(&self, one: usize, other: usize) {
@@ -120,4 +133,45 @@ async fn new_keys_are_replicated_when_one_of_three_links_is_cut() {
     machines.cut(2, 3);
     machines.request_all().await;
     machines.until_replicated().await;
+}
+
+#[tokio::test]
+async fn shallow_commits_are_deepened_at_a_node_that_reaches_the_mirror_only_through_another() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = async |dir: &Path, args: &[&str]| git(dir, args).await.unwrap();
+    let origin = folder.path().join("repo");
+    run(folder.path(), &["init", "--quiet", "--initial-branch=main", "repo"]).await;
+    run(&origin, &["commit", "--allow-empty", "--message=first"]).await;
+    let Some(machines) = Machines::with_repositories(folder.path()).await else { return };
+    let url = |machine: usize| format!("http://127.0.0.1:{}/repo", machines.cluster.nodes[machine - 1].http);
+    git_on(&machines.network, 1, folder.path(), &["clone", "--quiet", &url(1), "first"]).await.unwrap();
+    let holders = async |machine| machines.json(machine, "locate/repo").await["holders"].clone();
+    for machine in 1..=3 {
+        eventually("the mirror is known", async || count(&holders(machine).await, "ready") == 1).await;
+    }
+    let holder: usize = holders(1).await[0]["node"].as_str().unwrap()[1..].parse().unwrap();
+    let entry = holder % 3 + 1;
+    machines.cut(entry, holder);
+
+    for (topic, option) in [("deepened", "--deepen=2"), ("completed", "--unshallow")] {
+        // The listing of `main` does not bring this branch into the mirror.
+        run(&origin, &["checkout", "--quiet", "-b", topic, "main"]).await;
+        for _ in 0..5 {
+            run(&origin, &["commit", "--allow-empty", "--message", topic]).await;
+        }
+        let tip = run(&origin, &["rev-parse", topic]).await;
+        run(&origin, &["checkout", "--quiet", "main"]).await;
+        let direct = format!("file://{}", origin.display());
+        let mut lengths = Vec::new();
+        for remote in [&direct, &url(entry)] {
+            let job = tempfile::tempdir().unwrap();
+            run(job.path(), &["init", "--quiet"]).await;
+            run(job.path(), &["fetch", "--no-tags", "--depth=1", &direct, topic]).await;
+            git_on(&machines.network, entry, job.path(), &["fetch", "--no-tags", option, remote, "main"])
+                .await
+                .unwrap();
+            lengths.push(run(job.path(), &["rev-list", "--count", &tip]).await);
+        }
+        assert_eq!(lengths[1], lengths[0], "{option}");
+    }
 }

@@ -12,6 +12,8 @@ use tokio::{
     time::timeout,
 };
 
+use super::Network;
+
 /// How long git may run. Longer than anything else may take: a busy disk alone may keep it from a
 /// hundred megabytes for minutes.
 const GIT_MAX: Duration = Duration::from_secs(180);
@@ -21,16 +23,27 @@ pub(crate) async fn git<A: AsRef<std::ffi::OsStr>>(
     dir: &Path,
     args: impl IntoIterator<Item = A>,
 ) -> Result<String, String> {
-    let mut command = command(dir, args);
+    run(command(&["git"], dir, args)).await
+}
+
+/// As [`git`], on a machine of `network`.
+pub(crate) async fn git_on(network: &Network, machine: usize, dir: &Path, args: &[&str]) -> Result<String, String> {
+    let launcher = network.on(machine);
+    let program = Vec::from_iter(launcher.iter().map(String::as_str).chain(["git"]));
+    run(command(&program, dir, args)).await
+}
+
+async fn run(mut command: Command) -> Result<String, String> {
     let output = timeout(GIT_MAX, command.output()).await.map_err(|_| format!("git ran for {GIT_MAX:?}"))?;
     let output = output.map_err(|error| format!("git cannot be run: {error}"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-fn command<A: AsRef<std::ffi::OsStr>>(dir: &Path, args: impl IntoIterator<Item = A>) -> Command {
-    let mut command = Command::new("git");
+fn command<A: AsRef<std::ffi::OsStr>>(program: &[&str], dir: &Path, args: impl IntoIterator<Item = A>) -> Command {
+    let mut command = Command::new(program[0]);
     command
+        .args(&program[1..])
         .args(args)
         .current_dir(dir)
         .env_clear()
@@ -84,7 +97,7 @@ impl Cloning {
         let url = format!("http://127.0.0.1:{port}{path}");
         let args = [settings, &["clone", "--progress"], options, &[url.as_str(), "checkout"]].concat();
         let words = File::create(dir.path().join("words")).unwrap();
-        let child = command(dir.path(), args).stdout(Stdio::null()).stderr(words).spawn().unwrap();
+        let child = command(&["git"], dir.path(), args).stdout(Stdio::null()).stderr(words).spawn().unwrap();
         Self { child, dir }
     }
 

@@ -33,7 +33,7 @@ pub(crate) use self::{
     browser::Browser,
     coordination::Coordination,
     dev::{Dev, DevNode},
-    git::{Checkout, Cloning, git},
+    git::{Checkout, Cloning, git, git_on},
     http::{Answer, get, raw, send},
     large::object_path,
     load::Load,
