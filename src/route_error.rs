@@ -110,8 +110,8 @@ pub enum RouteError {
         /// The key.
         key: Key,
     },
-    /// The origin has deleted the key since it was fetched. Nodes keep their copies, unless
-    /// [`drop_deleted`](crate::config::NodeConfig::drop_deleted) is set.
+    /// An update has found that the origin has deleted a held key. Nodes keep their copies, unless
+    /// [`drop_deleted`](crate::config::NodeConfig::drop_deleted) is set, and apply the [`RemovalPolicy`](crate::provider::RemovalPolicy).
     #[error("the origin of {key} has deleted it; the copies are kept")]
     Deleted {
         /// The key.
@@ -168,6 +168,15 @@ pub enum RouteError {
         /// The key.
         key: Key,
     },
+    /// The origin has denied a held key for longer than the [`RemovalPolicy`](crate::provider::RemovalPolicy) bridges. A retry helps
+    /// once the origin serves the key to this cluster again.
+    #[error(
+        "the origin keeps rejecting this cache's credentials for {key}: it is private now, or the operator has to renew them"
+    )]
+    Revoked {
+        /// The key.
+        key: Key,
+    },
 }
 
 /// Explains [`FailureKind::Loop`] to the operator.
@@ -199,7 +208,7 @@ impl RouteError {
         match self {
             Self::NotFound { .. } | Self::Lacking { .. } | Self::Offline { .. } => StatusCode::NOT_FOUND,
             Self::Deleted { .. } => StatusCode::GONE,
-            Self::Forbidden { .. } | Self::Denied { .. } => StatusCode::FORBIDDEN,
+            Self::Forbidden { .. } | Self::Denied { .. } | Self::Revoked { .. } => StatusCode::FORBIDDEN,
             Self::Failed { attempts, .. } if are_overloaded(attempts) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed { .. } if self.kind() == FailureKind::NoStore => StatusCode::FORBIDDEN,
             Self::Failed { .. } if self.kind() == FailureKind::Loop => StatusCode::LOOP_DETECTED,

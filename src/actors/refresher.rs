@@ -29,7 +29,7 @@ use crate::{
     operations::{
         activity, forget,
         pages::{Page, page},
-        survey::{Parts, survey},
+        survey::{Parts, Stake, survey},
         update::{self, update_held},
     },
     route_error::RouteError,
@@ -289,7 +289,7 @@ impl State {
         let myself = self.myself.clone();
         self.parts.context.spawn(async move {
             let began = parts.context.uptime();
-            let verdict = survey(&parts, &activity, &key, 1).await;
+            let verdict = survey(&parts, &activity, &key, Stake::Copies).await;
             let _ = myself.send_message(Message::Surveyed { origin, began, verdict });
         });
     }

@@ -1,6 +1,7 @@
 //! The client configuration for each kind of mirror, which `setup` and the status page show.
 
 use super::mirrors::Mirror;
+use crate::provider::STALE_PREFIX;
 
 impl Mirror {
     /// Returns the commands or file contents that point clients at this mirror. `cluster` is the URL that they reach
@@ -93,5 +94,14 @@ fn git(mirror: &Mirror, cluster: &str) -> String {
              git config --global url.{origin}.pushInsteadOf {origin}"
         )
     });
-    format!("# git: clone {cluster}/REPOSITORY{}", rewrites.collect::<String>())
+    let for_jobs = mirror.replaces.iter().map(|(origin, prefix)| {
+        format!("\n#   git config --global url.{cluster}{STALE_PREFIX}/{prefix}.insteadOf {origin}")
+    });
+    format!(
+        "# git: clone {cluster}/REPOSITORY{}\n\
+         # In a throwaway workspace, such as a CI job, use {cluster}{STALE_PREFIX}/ instead. Clones, submodules and git dependencies\n\
+         # then work while the origin is down. Not on a developer's machine: with stale branches, `git pull --rebase` drops pushed commits{}",
+        rewrites.collect::<String>(),
+        for_jobs.collect::<String>()
+    )
 }

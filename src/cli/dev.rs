@@ -23,7 +23,7 @@ use super::{
     hints,
     log::{LogFormat, LogOptions},
     output,
-    provider::ProviderOptions,
+    provider::{EDITED_MAX_AGE, ProviderOptions, is_directory},
     running::{Entry, Running},
     setup,
     signals::Signals,
@@ -250,6 +250,14 @@ impl Cluster<'_> {
             if !is_set(&variable) {
                 arguments.push(format!("--{option}={value}"));
             }
+        }
+        // A new file shows as soon as an edit does. For repositories, the setting would turn off a quicker check.
+        let provider = &self.options.provider;
+        if provider.files.as_deref().is_some_and(is_directory)
+            && provider.git.is_none()
+            && !is_set("DATAD_NOT_FOUND_TTL")
+        {
+            arguments.push(format!("--not-found-ttl={}", humantime::format_duration(EDITED_MAX_AGE)));
         }
         // All nodes share one disk, so moving keys between them would free no space.
         if !["DATAD_DISK_HIGH", "DATAD_DISK_LOW"].into_iter().any(is_set) {

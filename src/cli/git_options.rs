@@ -17,8 +17,7 @@ pub(crate) struct MirrorOptions {
     #[arg(long, env = "DATAD_GIT_MAX_AGE", value_name = "[PREFIX=]TIME", num_args = 1.., value_delimiter = ',')]
     #[serde(default, deserialize_with = "one_or_many")]
     git_max_age: Option<Vec<MaxAge>>,
-    /// With --git: how to respond to a listing when the origin cannot be checked [default: serve, but fail once the origin has
-    /// rejected the credentials for 15 minutes]
+    /// With --git: how to respond to a listing when the origin cannot be checked [default: refuse]
     #[arg(long, env = "DATAD_GIT_STALE", value_name = "POLICY")]
     git_stale: Option<Stale>,
     /// With --git: reference prefixes to keep out of mirrors, such as `refs/pull/`. Use the same ones on all nodes
@@ -42,9 +41,9 @@ pub(crate) struct MirrorOptions {
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Stale {
-    /// List the mirror's references, which may lack recent pushes
+    /// List the mirror's references to all clients. `git pull --rebase` then drops pushed commits that the mirror lacks
     Serve,
-    /// Respond with 503
+    /// Respond with 503, unless the client's URL begins with `/-/stale/`
     Refuse,
 }
 
@@ -57,17 +56,20 @@ impl MirrorOptions {
         for prefix in self.git_exclude_refs.iter().flatten() {
             git = git.without_refs(prefix)?;
         }
-        match self.git_stale {
-            Some(Stale::Serve) => git = git.with_stale_policy(StalePolicy::Serve),
-            Some(Stale::Refuse) => git = git.with_stale_policy(StalePolicy::Refuse),
-            None => {}
-        }
         if let Some(depth) = self.git_repo_depth {
             git = git.with_repository_depth(depth);
         }
         Ok(git
+            .with_stale_policy(self.stale_policy())
             .with_export_subst(self.git_export_subst.unwrap_or(false))
             .with_fetch_by_id(self.git_fetch_by_id.unwrap_or(true)))
+    }
+
+    pub(crate) fn stale_policy(&self) -> StalePolicy {
+        match self.git_stale {
+            Some(Stale::Serve) => StalePolicy::Serve,
+            Some(Stale::Refuse) | None => StalePolicy::Refuse,
+        }
     }
 }
 

@@ -26,7 +26,8 @@ pub(crate) struct HttpOptions {
     #[serde(default, deserialize_with = "list_or_tables")]
     pub(crate) mirror: Option<Vec<String>>,
     /// With --files or --mirror: how keys that match a glob are cached, such as `'*/index.json max-age=10s'`. The directives
-    /// are immutable, max-age, ignore-query, include-query, forward-header, keep-header, accept and deleted
+    /// are immutable, max-age, ignore-query, include-query, forward-header, keep-header, accept and deleted. `deleted=keep` also
+    /// applies to --git and --exec
     #[arg(long, alias = "cache-rules", env = "DATAD_CACHE_RULE", value_name = "RULE", num_args = 1.., value_delimiter = ',')]
     pub(crate) cache_rule: Option<Vec<String>>,
     /// With --mirror: the URL at which clients reach the cluster, for links that must be absolute [default: the host of
@@ -80,6 +81,12 @@ impl HttpOptions {
             mirrors.push(mirror);
         }
         Ok(mirrors)
+    }
+
+    /// Returns whether a cache rule has a directive that only applies to files and mirrors.
+    pub(crate) fn has_rules_for_files(&self) -> bool {
+        let mut directives = self.cache_rule.iter().flatten().flat_map(|rule| rule.split_whitespace().skip(1));
+        directives.any(|directive| directive != "deleted=keep")
     }
 
     pub(crate) fn policy(&self) -> Result<HttpPolicy, String> {

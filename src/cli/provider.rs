@@ -2,7 +2,8 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
 };
 
 use anyhow::Context;
@@ -10,12 +11,12 @@ use clap::{Args, ValueEnum};
 use datad_gossip::{
     api,
     key::Key,
-    provider::Provider,
+    provider::{Provider, RemovalPolicy},
     providers::{
         AllowList, ByPrefix, Exec, ExecConfig, Files, FilesConfig, Git, GitConfig, OriginCredentials, UpstreamUrls,
         files::{BlockConfig, Symlinks},
         git::PushPolicy,
-        mirror::{Mirror, MirrorConfig, expiring, open_store},
+        mirror::{CacheRule, Mirror, MirrorConfig, expiring, open_store},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ use super::{
     secret,
     store_options::StoreOptions,
 };
+
+/// How long `dev` serves the files of a directory without a check, so that an edit shows within a second.
+pub(crate) const EDITED_MAX_AGE: Duration = Duration::from_millis(500);
 
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ProviderOptions {
@@ -221,6 +225,10 @@ pub(crate) struct Upstream {
     mirrors: MirrorOptions,
     /// `None`: depends on the allow list.
     symlinks: Option<Symlinks>,
+    /// Whether someone is probably editing the source directories, as under `dev`.
+    pub(crate) is_edited: bool,
+    /// The provider of repositories, once it runs with these settings.
+    git: Arc<OnceLock<Weak<Git>>>,
 }
 
 impl Upstream {
@@ -233,6 +241,15 @@ impl Upstream {
         let credentials = self.credentials.clone();
         let private_origins = self.private;
         FilesConfig { credentials, private_origins, allow, ..FilesConfig::new(source, data) }
+    }
+
+    /// Returns the settings of a named mirror, or of `--files`.
+    fn mirror_config(&self, mirror: Option<&MirrorSpec>, files: FilesConfig) -> MirrorConfig {
+        let mut config = self.web.config(mirror, files);
+        if self.is_edited && is_directory(&config.files.source) {
+            config.rules.push(CacheRule::expiring("*", Some(EDITED_MAX_AGE)));
+        }
+        config
     }
 
     /// Applies the settings that all caches of files share.
@@ -249,6 +266,19 @@ impl Upstream {
     pub(crate) fn take_credentials(&self, other: &Self) {
         self.credentials.replace(&other.credentials);
     }
+
+    /// Gives the running provider the policy of `other` for stale git listings.
+    pub(crate) fn take_stale_policy(&self, other: &Self) {
+        if let Some(git) = self.git.get().and_then(Weak::upgrade) {
+            git.set_stale_policy(other.mirrors.stale_policy());
+        }
+    }
+
+    /// Returns the policy that `deleted=keep` sets for each key.
+    fn removal_policy(&self) -> impl Fn(&Key) -> RemovalPolicy + use<> {
+        let rules = self.web.rules.clone();
+        move |key| CacheRule::removal_policy(&rules, key)
+    }
 }
 
 impl ProviderOptions {
@@ -260,8 +290,8 @@ impl ProviderOptions {
         self.web.policy().map_err(Failure::Usage)?;
         match self.main_origin()? {
             others if !mirrors.is_empty() => Ok(Origin::Mirrors { mirrors, others: others.map(Box::new) }),
-            _ if self.web.cache_rule.is_some() && self.files.is_none() => {
-                Err(Failure::Usage("--cache-rule requires --files or --mirror".into()))
+            _ if self.web.has_rules_for_files() && self.files.is_none() => {
+                Err(Failure::Usage("--cache-rule requires --files or --mirror, except for deleted=keep".into()))
             }
             Some(origin) => Ok(origin),
             None => Err(Failure::Usage(
@@ -357,6 +387,8 @@ impl ProviderOptions {
             web: self.web.policy().map_err(Failure::Usage)?,
             mirrors: self.mirrors.clone(),
             symlinks,
+            is_edited: false,
+            git: Arc::default(),
         })
     }
 
@@ -448,6 +480,10 @@ impl ProviderOptions {
     }
 }
 
+pub(crate) fn is_directory(source: &str) -> bool {
+    !source.contains("://") || source.starts_with("file://")
+}
+
 /// Returns whether `text` is inline credentials rather than a path.
 pub(crate) fn are_credentials(text: &str) -> bool {
     text.trim().contains(char::is_whitespace) && !Path::new(text).exists()
@@ -484,7 +520,7 @@ pub(crate) fn open(
             let mut config = GitConfig::new(template, data.join("git"));
             config.origins = others;
             config.allow = allow;
-            config.credentials = upstream.credentials;
+            config.credentials = upstream.credentials.clone();
             config.private_origins = upstream.private;
             config.serving_max = config.serving_max.min(limits::shares().exchanges);
             config.cache_bytes = cache_bytes.unwrap_or(config.cache_bytes);
@@ -492,7 +528,10 @@ pub(crate) fn open(
             config.supervisor = this_program();
             let git = Git::open(config).and_then(|git| upstream.mirrors.apply(git));
             let git = git.map(|git| upstream.urls.iter().fold(git, Git::with_upstreams));
-            Ok(Arc::new(git.context("cannot serve git repositories")?.with_push(upstream.push)))
+            let git = git.context("cannot serve git repositories")?.with_push(upstream.push);
+            let git = Arc::new(git.with_removal_policy(upstream.removal_policy()));
+            let _ = upstream.git.set(Arc::downgrade(&git));
+            Ok(git)
         }
         Origin::Files { source, key_depth, hidden } => {
             let config =
@@ -505,7 +544,7 @@ pub(crate) fn open(
                 // Another kind would misread the stored metadata.
                 let folder = data.join("mirrors").join(format!("{}.{}", spec.name, spec.kind));
                 let files = upstream.files_config(&spec.url, folder, allow.clone());
-                upstream.web.config(Some(spec), FilesConfig { except: except.clone(), ..files })
+                upstream.mirror_config(Some(spec), FilesConfig { except: except.clone(), ..files })
             });
             Ok(Arc::new(open_mirrors(configs, others.transpose()?, &upstream)?))
         }
@@ -521,7 +560,8 @@ pub(crate) fn open(
             config.key_depth = key_depth;
             config.supervisor = this_program();
             config.data_url = data_url.unwrap_or(config.data_url);
-            Ok(Arc::new(Exec::open(config).context("cannot use the program")?))
+            let exec = Exec::open(config).context("cannot use the program")?;
+            Ok(Arc::new(exec.with_removal_policy(upstream.removal_policy())))
         }
     }
 }
@@ -547,10 +587,10 @@ fn open_mirrors(
 
 fn open_files(config: FilesConfig, upstream: &Upstream) -> anyhow::Result<Arc<dyn Provider>> {
     if config.key_depth.is_none() && Files::is_web_source(&config.source) {
-        let mirror = Mirror::open(upstream.web.config(None, config))?;
+        let mirror = Mirror::open(upstream.mirror_config(None, config))?;
         return Ok(Arc::new(mirror.with_storage(|files| upstream.tune(files))));
     }
-    let MirrorConfig { files, rules, .. } = upstream.web.config(None, config);
+    let MirrorConfig { files, rules, .. } = upstream.mirror_config(None, config);
     Ok(Arc::new(expiring(upstream.tune(Files::open(files)?), rules)))
 }
 

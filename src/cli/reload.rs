@@ -32,7 +32,7 @@ use super::{
 };
 
 /// The reloadable settings, and how to apply them. All others need a restart.
-const RELOADABLE: [(&[&str], Apply); 7] = [
+const RELOADABLE: [(&[&str], Apply); 8] = [
     (&["cluster_key", "cluster_key_file", "tls_ca", "tls_cert", "tls_key"], |running, plan, _| {
         Ok(running.node.change_credentials(&plan.credentials)?)
     }),
@@ -45,6 +45,10 @@ const RELOADABLE: [(&[&str], Apply); 7] = [
     }),
     (&["origin_credentials"], |running, plan, _| {
         running.upstream.take_credentials(&plan.upstream);
+        Ok(())
+    }),
+    (&["git_stale"], |running, plan, _| {
+        running.upstream.take_stale_policy(&plan.upstream);
         Ok(())
     }),
     (&["log"], |running, plan, _| running.log.follow(plan.log.as_deref()).map_err(anyhow::Error::msg)),

@@ -116,6 +116,7 @@ impl ServeOptions {
         plan.except.extend(self.sources.config.clone());
         plan.except.extend(self.except.iter().cloned());
         plan.is_child = self.exit_with_stdin;
+        plan.upstream.is_edited = plan.is_child;
         Ok(plan)
     }
 }

@@ -31,7 +31,7 @@ pub enum Condition {
     Hot,
     /// Any known key, except the [children](Client::children) of a known key, which count towards its size.
     TopLevel,
-    /// The key is held, but its origin lacked it at the last check since the nodes started.
+    /// The key is held, but its origin lacked it at the last check, or keeps denying it.
     Deleted,
 }
 

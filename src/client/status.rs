@@ -17,7 +17,8 @@ use crate::{
     },
     key::{Key, NodeName},
     operations::{activity::KeyList, concerns, drain, health, queues, readiness},
-    runtime::{Received, ports::registry::Summary},
+    provider::RemovalPolicy,
+    runtime::{Received, Shared, ports::registry::Summary, removals},
 };
 
 /// Under-replicated keys that `status` lists.
@@ -44,7 +45,21 @@ impl Client {
         findings.extend(health);
         findings.extend(queued);
         findings.extend(Finding::deleted(&Vec::from_iter(deleted.into_keys())));
+        findings.extend(Finding::pins_refused(&self.refused_pins()));
         findings
+    }
+
+    /// Returns the pinned keys that are held, and refused because of their origin's answer.
+    fn refused_pins(&self) -> Vec<Key> {
+        let Shared { context, lookup, .. } = &*self.shared;
+        let is_refused = |key: &Key| {
+            lookup.policy.pinned(key).is_some()
+                && !lookup.ready_holders(key).is_empty()
+                && !context.is_offline
+                && removals::policy(context, key) != RemovalPolicy::Keep
+                && removals::is_removed(context, lookup, key)
+        };
+        lookup.policy.removals().into_keys().filter(is_refused).collect()
     }
 
     /// Builds the status from a registry summary.

@@ -27,6 +27,7 @@ use super::{
     headers, internal_redirect,
     problem::Problem,
     server::{slow_readers::Guards, slow_senders::IdleTimeoutBody},
+    stale_prefix,
     state::State,
 };
 use crate::{
@@ -137,6 +138,7 @@ async fn route(
     }
     let (mut parts, body) = request.into_parts();
     headers::strip_request(&mut parts.headers);
+    stale_prefix::mark(&mut parts);
     let (json, body) = peek_json(&parts, body).await?;
     // Before authorization: after a 401, git would send this cluster's token, and the push could not be redirected.
     if let Some(mut response) =

@@ -30,6 +30,7 @@ mod reloadable;
 mod request_feed;
 mod server;
 mod service;
+mod stale_prefix;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use crate::{
     key::{Key, KeyError},
     operations::drain::Drained,
     provider::{
-        MountError,
+        MountError, REVOKED, VALIDATION,
         tier::{FailureCause, mark},
     },
     route_error::{Attempt, RouteError},
@@ -219,6 +219,9 @@ impl From<RouteError> for Problem {
             }
             RouteError::Denied { key, .. } => Self::new(status, "denied", "The key is denied", detail).about(key),
             RouteError::Offline { key } => Self::new(status, "offline", "The cache is offline", detail).about(key),
+            RouteError::Revoked { key } => Self::new(status, "revoked", "The origin denies the key", detail)
+                .about(key)
+                .with_header(VALIDATION, REVOKED),
             RouteError::Request(_) => Self::bad_request(detail),
         };
         problem.0.is_relayed = is_relayed;

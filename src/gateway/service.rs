@@ -18,6 +18,7 @@ use super::{
         idle_connections::ActiveRequest,
         slow_readers::{Guards, MonitoredBody},
     },
+    stale_prefix,
     state::{Closing, State},
 };
 use crate::util::trace;
@@ -40,10 +41,10 @@ impl Service {
     pub(crate) async fn handle(
         &self,
         peer: &Peer,
-        request: Request<Body>,
+        mut request: Request<Body>,
         active: ActiveRequest,
     ) -> Response<MonitoredBody> {
-        let is_admin = is_admin(request.uri().path());
+        let is_admin = is_admin(request.uri().path()) && !stale_prefix::strip(&mut request);
         #[cfg(feature = "metrics")]
         let measured = match is_admin {
             true => self.state.metrics.operations.begin(),

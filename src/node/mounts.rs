@@ -14,12 +14,12 @@ use tracing::warn;
 use crate::{
     client::Client,
     core::{
+        catalog::OriginAnswer,
         membership::{Capability, OriginProblemKind},
-        refresh::Verdict,
         router::Wait,
     },
     key::{Key, NodeName},
-    operations::{answers, blocks, key_sets, pull, survey::survey},
+    operations::{answers, blocks, key_sets, pull, survey::has_vanished},
     provider::{
         Answer, Body, Cluster, Feature, OriginState, OriginVerdict, Presence, Report, Setting, UpdateError, content,
         deny::DenyList,
@@ -29,8 +29,6 @@ use crate::{
     runtime::{Shared, nested::without_slot, origin_watch, ports::registry::Which},
 };
 
-/// A client waits for the survey, and this many probes usually decide it.
-const SURVEY_CONCURRENCY: usize = 17;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Attaches the mirrors of the node's provider.
@@ -156,7 +154,7 @@ impl Cluster for Handle {
             }
             Report::FellBack(kind) => routing.fallbacks.record(shared.context.uptime(), origin, key, kind),
             Report::Corrupt => report_corrupt(&shared, key),
-            Report::Deleted => routing.origins.record_deleted(key),
+            Report::Vanished => drop(routing.origins.removals.add(key, OriginAnswer::Vanished)),
         }
     }
 
@@ -189,9 +187,7 @@ impl Cluster for Handle {
 
     async fn has_vanished(&self, missing: &Key) -> bool {
         let Some(shared) = self.shared.upgrade() else { return true };
-        let parts = shared.as_ref().into();
-        let activity = shared.as_ref().into();
-        survey(&parts, &activity, missing, SURVEY_CONCURRENCY).await == Some(Verdict::Vanished)
+        has_vanished(&shared, missing).await
     }
 
     async fn held_keys(&self, prefix: &str) -> Vec<Key> {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::{
-    core::updater::Ensured,
+    core::{catalog::Removal, registry::HolderState, updater::Ensured},
     key::{Key, NodeName},
     net::wire::calls::{Activity, DeletedKeys, FailingKeys, KeyActivity},
-    runtime::shared::parts,
+    runtime::{removals::is_removed, shared::parts},
 };
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -16,7 +16,7 @@ const PAGE_KEYS: usize = 256;
 parts! {
     /// The parts of the node that these queries use.
     pub(crate) struct Parts {
-        takes: context, peers, traffic, routing;
+        takes: context, lookup, peers, traffic, routing;
     }
 }
 
@@ -40,12 +40,12 @@ pub(crate) fn local(parts: &Parts, key: &Key) -> Activity {
     }
 }
 
-/// A list of keys that each member keeps in memory.
+/// A list of keys that each member reports about itself.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum KeyList {
     /// Keys with an origin problem.
     Failing,
-    /// Held keys that their origin lacks.
+    /// Held keys that their origin lacks, or keeps denying.
     Deleted,
 }
 
@@ -78,9 +78,15 @@ impl KeyList {
         match self {
             Self::Failing => origins.failing().page(prefix, after.as_ref(), PAGE_KEYS),
             Self::Deleted => {
-                let is_wanted = |key: &&Key| Some(*key) > after.as_ref() && key.as_str().starts_with(prefix);
-                let entry = |key: &Key| (key.clone(), "deleted at the origin".to_owned());
-                origins.deleted().keys().filter(is_wanted).take(PAGE_KEYS).map(entry).collect()
+                let Parts { context, lookup, .. } = parts;
+                let is_wanted = |(key, removal): &(Key, Removal)| {
+                    Some(key) > after.as_ref()
+                        && key.as_str().starts_with(prefix)
+                        && lookup.own_claim(key).is_some_and(HolderState::has_it)
+                        && (removal.is_absence() || is_removed(context, lookup, key))
+                };
+                let page = lookup.policy.removals().into_iter().filter(is_wanted).take(PAGE_KEYS);
+                page.map(|(key, removal)| (key, removal.to_string())).collect()
             }
         }
     }

@@ -11,7 +11,7 @@
 //! | `audit`, `recency` | noticing vanished data; saving the eviction order |
 //! | `health`, `concerns`, `usage` | collecting the members' reports about themselves |
 //! | `vouch`, `last_copy` | confirming that a copy may be dropped |
-//! | `answers`, `survey` | replicating a mirror's absences; telling a deletion from an outage |
+//! | `answers`, `removals`, `survey` | replicating a mirror's absences, and the removals of held keys; telling a deletion from an outage |
 //! | `drain`, `retire` | leaving the cluster, or stopping for a while, without losing keys |
 //! | `readiness` | noticing when a starting node is ready |
 //! | `pull` | replicating ledgers |
@@ -42,6 +42,7 @@ pub(crate) mod pull;
 pub(crate) mod queues;
 pub(crate) mod readiness;
 pub(crate) mod recency;
+pub(crate) mod removals;
 pub(crate) mod retire;
 pub(crate) mod scan;
 pub(crate) mod scrub;

@@ -10,15 +10,32 @@ use futures::{StreamExt, stream};
 use rand::RngExt;
 
 use crate::{
-    core::refresh::{Survey, Verdict},
+    core::{
+        catalog::{OriginAnswer, Removal},
+        refresh::{Survey, Verdict},
+    },
     key::Key,
     operations::{activity, last_copy::probe, pages::pages},
-    provider::{Block, UpdateError},
-    runtime::shared::parts,
+    provider::{RemovalPolicy, UpdateError},
+    runtime::{Shared, removals, shared::parts},
 };
 
 /// Other keys in a survey. A clear majority ends it after half of them.
 const SAMPLE_KEYS: usize = 32;
+/// The concurrency of a survey that a client waits for. This many probes usually decide it.
+const PROBES_AT_ONCE: usize = 17;
+/// How long a verdict also holds for the other keys of its package or, after a mass loss, for all keys.
+const VERDICT_TTL: Duration = Duration::from_secs(10);
+
+/// What a survey decides about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stake {
+    /// Whether clients get 404. Keys that they already do not get are left out, or rotated nightly builds would count as a mass
+    /// loss for good.
+    Reads,
+    /// Whether the copies are dropped. Only keys that an earlier survey has found deleted are left out.
+    Copies,
+}
 
 parts! {
     /// The parts of the node that surveys and the refresher use.
@@ -28,34 +45,72 @@ parts! {
     }
 }
 
+/// Returns whether the origin has lost most of the held keys, together with `missing`. Each origin has one such survey at a time.
+pub(crate) async fn has_vanished(shared: &Shared, missing: &Key) -> bool {
+    let Shared { context, routing, .. } = shared;
+    let reports = &routing.origins.removals;
+    let origin = routing.origins.name_of(missing);
+    let family = context.mount_of(missing).map_or(missing.as_str(), |mount| mount.0.family(missing));
+    let recent = reports.verdicts().get(&origin, context.uptime()).cloned();
+    if let Some((verdict, _)) = recent.filter(|(verdict, of)| *verdict == Verdict::Vanished || of == family) {
+        return verdict == Verdict::Vanished;
+    }
+    let run = async {
+        let verdict = survey(&shared.into(), &shared.into(), missing, Stake::Reads).await?;
+        reports.verdicts().insert(origin.clone(), (verdict, family.to_owned()), context.uptime(), VERDICT_TTL);
+        Some(verdict)
+    };
+    reports.surveys.join_next(&origin, Box::pin(run)).await == Some(Verdict::Vanished)
+}
+
 /// Surveys the origin of the key that is `missing`. Returns `None` if too many requests fail.
-pub(crate) async fn survey(
-    parts: &Parts,
-    activity: &activity::Parts,
-    missing: &Key,
-    concurrency: usize,
-) -> Option<Verdict> {
-    let sample = sample(parts, missing).await?;
+pub(crate) async fn survey(parts: &Parts, activity: &activity::Parts, missing: &Key, stake: Stake) -> Option<Verdict> {
+    let sample = sample(parts, missing, stake).await?;
     let mut survey = Survey::new(sample.len());
-    let probes = stream::iter(sample).map(|key| async move { is_present(parts, activity, &key).await });
+    let concurrency = if stake == Stake::Reads { PROBES_AT_ONCE } else { 1 };
+    let probes = stream::iter(sample).map(|key| async move { (presence(parts, activity, &key).await, key) });
     let mut probes = probes.buffer_unordered(concurrency);
+    let mut absent = Vec::new();
     while survey.verdict().is_none() {
-        if let Some(is_present) = probes.next().await? {
-            survey.record(is_present);
+        let (presence, key) = probes.next().await?;
+        if let Some(presence) = presence {
+            survey.record(presence == Presence::There);
         }
+        if presence == Some(Presence::Absent) {
+            absent.push(key);
+        }
+    }
+    if stake == Stake::Reads && survey.verdict() == Some(Verdict::Vanished) {
+        start_grace_periods(parts, &absent);
     }
     survey.verdict()
 }
 
+/// Records the absence of files that no client may ever request again. The probe of a repository also fails if it has no commits, but
+/// its refresh finds a removal anyway.
+fn start_grace_periods(Parts { context, routing, .. }: &Parts, absent: &[Key]) {
+    for key in absent {
+        if !context.is_repository(key) && removals::policy(context, key) != RemovalPolicy::RefuseDenied {
+            routing.origins.removals.add(key, OriginAnswer::Vanished);
+        }
+    }
+}
+
 /// Draws other held keys of the same origin at random. Of keys that share their fate, such as those of one package, only the
-/// first counts.
-async fn sample(parts: &Parts, missing: &Key) -> Option<Vec<Key>> {
+/// first counts. The artifacts of packages do not count, because nothing would notice that the origin has rotated them.
+async fn sample(parts: &Parts, missing: &Key, stake: Stake) -> Option<Vec<Key>> {
     let Parts { context, lookup, routing, registry } = parts;
     let origin = routing.origins.name_of(missing);
     let hasher = FixedState::with_seed(context.rng().random());
     let family = |key: &Key| match context.mount_of(key) {
-        Some(mount) => Block::parse(key).is_none().then(|| hasher.hash_one(mount.0.family(key))),
-        None => lookup.policy.parent_of(key).is_none().then(|| hasher.hash_one(key)),
+        _ if removals::removed_with(context, lookup, key).is_some() => None,
+        Some(mount) if !mount.0.is_mutable(key) && mount.0.kind() != "files" => None,
+        Some(mount) => Some(hasher.hash_one(mount.0.family(key))),
+        None => Some(hasher.hash_one(key)),
+    };
+    let is_known = |key: &Key| match stake {
+        Stake::Reads => removals::is_removed(context, lookup, key),
+        Stake::Copies => lookup.policy.removal(key) == Some(Removal::Deleted),
     };
     let own = family(missing);
     let mut drawn = BTreeMap::new();
@@ -65,6 +120,7 @@ async fn sample(parts: &Parts, missing: &Key) -> Option<Vec<Key>> {
             if routing.origins.name_of(&key) == origin
                 && let Some(family) = family(&key).filter(|family| Some(*family) != own)
                 && !lookup.ready_holders(&key).is_empty()
+                && !is_known(&key)
             {
                 drawn.entry(family).or_insert(key);
             }
@@ -76,20 +132,30 @@ async fn sample(parts: &Parts, missing: &Key) -> Option<Vec<Key>> {
     Some(drawn.into_values().collect())
 }
 
-async fn is_present(parts: &Parts, activity: &activity::Parts, key: &Key) -> Option<bool> {
+/// The result of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    There,
+    Absent,
+    Denied,
+}
+
+async fn presence(parts: &Parts, activity: &activity::Parts, key: &Key) -> Option<Presence> {
     let origins = &parts.routing.origins;
     if origins.rate_limit(key).is_some() {
         return None;
     }
     tokio::time::sleep(origins.reserve(key, Duration::MAX)?).await;
     match probe(&parts.context, origins, key).await {
-        Ok(Some(is_present)) => Some(is_present),
+        Ok(Some(true)) => Some(Presence::There),
+        Ok(Some(false)) | Err(UpdateError::NotFound) => Some(Presence::Absent),
         // The provider cannot probe, so go by the key's last refresh.
         Ok(None) => {
             let refresher = parts.lookup.holders_by_preference(key).into_iter().next()?;
-            Some(!activity::at(activity, &refresher, key).await?.not_found)
+            let is_absent = activity::at(activity, &refresher, key).await?.not_found;
+            Some(if is_absent { Presence::Absent } else { Presence::There })
         }
-        Err(UpdateError::NotFound | UpdateError::Denied(_)) => Some(false),
+        Err(UpdateError::Denied(_)) => Some(Presence::Denied),
         Err(_) => None,
     }
 }

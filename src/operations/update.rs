@@ -12,6 +12,7 @@ use crate::{
         catalog::{PendingMember, is_pattern},
         membership::MemberState,
         registry::HolderState,
+        router::Wait,
         updater::{FETCH_MAX, OriginAccess},
     },
     key::{Key, NodeName},
@@ -19,7 +20,7 @@ use crate::{
         CallError,
         wire::{Ensured, Rejection, calls},
     },
-    provider::AtLeast,
+    provider::{AtLeast, Scope},
     request::{
         failover::Failover,
         fetch_missing::{Renewed, renew},
@@ -334,9 +335,17 @@ pub(crate) async fn refresh(
     let failover =
         Failover { lookup, peers, origins: &routing.origins, key: &key, kind: calls::FetchKind::Refresh, deadline };
     let local = || updater.refresh(key.clone(), from.clone());
-    match tokio::time::timeout_at(deadline, async { if is_copy { local().await } else { failover.run(local).await } })
-        .await
-    {
+    let refreshed = async {
+        if is_copy {
+            return local().await;
+        }
+        let refreshed = failover.run(local).await;
+        if matches!(refreshed, Ok(Ensured::Failed { .. })) && routing.origins.is_denied(&key) {
+            Box::pin(failover.try_other_credentials(&Scope::all(), Wait::Verdict)).await;
+        }
+        refreshed
+    };
+    match tokio::time::timeout_at(deadline, refreshed).await {
         Ok(Ok(ensured)) => Ok(ensured),
         Ok(Err(_)) => Err(Rejection::Stopping),
         Err(_) => Ok(Ensured::Pending),

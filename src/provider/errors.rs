@@ -96,7 +96,7 @@ pub(crate) fn is_shortage(error: &std::io::Error) -> bool {
 #[non_exhaustive]
 pub enum UpdateError {
     /// The origin reports that it has no such key. All clients get 404, and the node remembers this
-    /// for a while.
+    /// for a while. The [`RemovalPolicy`](super::RemovalPolicy) applies to a held key.
     #[error("the origin has no such key")]
     NotFound,
     /// The operator's rules exclude this key from being fetched. Clients get 403; a retry does not
@@ -125,8 +125,8 @@ pub enum UpdateError {
     /// Any other cause. The node acts as for [`Unavailable`](Self::Unavailable).
     #[error("{0}")]
     Failed(String),
-    /// The origin rejects this node's credentials. That says nothing about whether the key exists: copies are kept and served,
-    /// and the node reports a credentials problem.
+    /// The origin rejects this node's credentials. That says nothing about whether the key exists: copies are kept, and served
+    /// as long as the [`RemovalPolicy`](super::RemovalPolicy) allows. The node reports a credentials problem.
     #[error("{0}")]
     Denied(String),
     /// The origin forbids storing its response. A mirror passes such a response through instead.

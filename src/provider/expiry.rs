@@ -5,15 +5,15 @@
 
 use std::time::{Duration, SystemTime};
 
-use headers::{Date, Expires, HeaderMapExt, LastModified};
+use headers::{Date, Expires, HeaderMapExt};
 use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{AGE, CACHE_CONTROL, EXPIRES, VARY},
 };
 
-/// The bounds of the heuristic lifetime, which is a tenth of the time since the last modification.
-pub(crate) const HEURISTIC_MIN: Duration = Duration::from_secs(60);
-const HEURISTIC_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// The lifetime of a response that states none. The age of a file does not show when it will be replaced, so `Last-Modified` does
+/// not extend it.
+pub(crate) const DEFAULT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The `Cache-Control` of artifacts.
 pub(crate) const IMMUTABLE: HeaderValue = HeaderValue::from_static("max-age=31536000, immutable");
@@ -40,7 +40,6 @@ pub(crate) enum Lifetime {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct CacheMeta {
     pub(crate) explicit: Option<Duration>,
-    pub(crate) modified: Option<SystemTime>,
     /// The time that it had spent in upstream caches when it was fetched.
     pub(crate) initial_age: Duration,
 }
@@ -49,17 +48,12 @@ impl CacheMeta {
     pub(crate) fn parse(headers: &HeaderMap) -> Self {
         Self {
             explicit: seconds(headers, TTL).or_else(|| max_age(headers)),
-            modified: headers.typed_get::<LastModified>().map(Into::into),
             initial_age: seconds(headers, INITIAL_AGE).unwrap_or_default(),
         }
     }
 
-    /// Returns the lifetime of a response that was last known to be current at `validated`.
-    pub(crate) fn lifetime(&self, validated: SystemTime) -> Duration {
-        self.explicit.unwrap_or_else(|| {
-            let unmodified = self.modified.and_then(|modified| validated.duration_since(modified).ok());
-            (unmodified.unwrap_or_default() / 10).clamp(HEURISTIC_MIN, HEURISTIC_MAX)
-        })
+    pub(crate) fn lifetime(&self) -> Duration {
+        self.explicit.unwrap_or(DEFAULT_LIFETIME)
     }
 }
 
@@ -83,9 +77,7 @@ pub(crate) fn record(headers: &mut HeaderMap, redirects: &[HeaderMap], now: Syst
     let mut all: Vec<String> = standard_directives(headers).map(str::to_owned).collect();
     let explicit = |headers: &HeaderMap| max_age(headers).or_else(|| until_expires(headers, now));
     let ttl = match redirects.iter().filter_map(explicit).min() {
-        Some(limit) => {
-            Some(limit.min(CacheMeta { explicit: explicit(headers), ..CacheMeta::parse(headers) }.lifetime(now)))
-        }
+        Some(limit) => Some(limit.min(explicit(headers).unwrap_or(DEFAULT_LIFETIME))),
         None => until_expires(headers, now).filter(|_| max_age(headers).is_none()),
     };
     // No later request matches such a response.
@@ -198,8 +190,7 @@ mod tests {
         let now = humantime::parse_rfc3339("2026-01-01T10:00:00Z").unwrap();
         for (response, redirect, expected) in [
             ("", "", 60),
-            ("last-modified: Thu, 01 Jan 2026 00:00:00 GMT", "", 3_600),
-            ("last-modified: Wed, 01 Jan 2025 00:00:00 GMT", "", 86_400),
+            ("last-modified: Thu, 01 Jan 2026 00:00:00 GMT", "", 60),
             ("cache-control: private, Max-Age=5\nexpires: 0", "", 5),
             ("cache-control: max-age=5\ncache-control: s-maxage=7", "", 7),
             ("cache-control: max-age=5, no-cache", "", 0),
@@ -210,7 +201,7 @@ mod tests {
         ] {
             let mut stored = headers(response);
             record(&mut stored, &[headers(redirect)], now);
-            assert_eq!(CacheMeta::parse(&stored).lifetime(now).as_secs(), expected, "{response} after {redirect}");
+            assert_eq!(CacheMeta::parse(&stored).lifetime().as_secs(), expected, "{response} after {redirect}");
             publish(&mut stored);
             assert!(!format!("{stored:?}").contains(EXTENSION));
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::version::DataVersion;
+use super::{expiry::Lifetime, version::DataVersion};
 
 /// The value of [`VALIDATION`](crate::provider::VALIDATION) after a successful validation.
 pub(crate) const FRESH: &str = "fresh";
@@ -12,8 +12,11 @@ pub(crate) const DELETED: &str = "deleted";
 pub(crate) const CHECKED: &str = "done";
 /// Its value in a request between nodes that may only be served from what the origin has listed.
 pub(crate) const LISTED: &str = "listed";
-/// Its value once the credentials have been rejected for too long. In a request, it tells the provider to refuse.
+/// Its value in the refusal of a key that its origin has denied for too long.
 pub(crate) const REVOKED: &str = "revoked";
+
+/// Begins the path of a client that accepts a stale git listing. No key begins like that.
+pub(crate) const STALE_PREFIX: &str = "/-/stale";
 
 /// How fresh the data for a request must be; see [`Provider::freshness`](super::Provider::freshness).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,9 +27,22 @@ pub enum Freshness {
     /// The copy must have been validated at most this long before the request arrived. With zero, or if the client sends
     /// `Cache-Control: no-cache`, the validation starts after the request arrived.
     MaxAge(Duration, StalePolicy),
-    /// The `Cache-Control` and `Last-Modified` of the response give its maximum age (RFC 9111). It is served as stale if the
-    /// validation fails. For GET and HEAD only.
+    /// The `Cache-Control` of the response gives its maximum age (RFC 9111), which is a minute if it states none. It is served as
+    /// stale if the validation fails. For GET and HEAD only.
     ByHeaders,
+    /// As `ByHeaders`, with this maximum age in place of the response's own. Clients get it as `max-age`.
+    Expires(Duration),
+}
+
+impl Freshness {
+    /// Returns the lifetime that the entry node applies once it has seen the response.
+    pub(crate) fn lifetime(self) -> Option<Lifetime> {
+        match self {
+            Self::ByHeaders => Some(Lifetime::Origin),
+            Self::Expires(max_age) => Some(Lifetime::Fixed(max_age)),
+            Self::Any | Self::MaxAge(..) => None,
+        }
+    }
 }
 
 /// What a client gets if the validation fails or times out.

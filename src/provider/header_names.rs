@@ -1,6 +1,6 @@
 //! All HTTP headers that this product defines. The gateway removes `x-datad-*` from requests, except for [`AT_LEAST`].
 
-use http::HeaderName;
+use http::{HeaderName, HeaderValue};
 
 /// The response header with the [version](super::DataVersion) of the data; the response is at least that new. Providers with
 /// versions set it.
@@ -13,7 +13,7 @@ pub const AT_LEAST: HeaderName = HeaderName::from_static("x-datad-at-least");
 pub const SECOND_OPINION: HeaderName = HeaderName::from_static("x-datad-second-opinion");
 /// The response header that reports the validation of a request with a [maximum age](super::Freshness::MaxAge). Its value is `fresh`, or
 /// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
-/// A git listing that is refused because of the node's credentials has `revoked`.
+/// The refusal of a key that its origin keeps denying has `revoked`.
 pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
 /// The request header that identifies a client, for providers that schedule their work fairly. Its opaque value is the
 /// same at every node. Requests of the application itself and of copying peers have none.
@@ -68,3 +68,9 @@ pub(crate) const RELAYED: HeaderName = HeaderName::from_static("x-datad-relayed"
 pub(crate) const PROGRESS: HeaderName = HeaderName::from_static("x-datad-progress");
 /// The request header by which a lower tier asks for [`DIGEST`] of a file that no index lists.
 pub(crate) const WANT_DIGEST: HeaderName = HeaderName::from_static("x-datad-want-digest");
+/// Marks a request whose client accepts a stale git listing. The value is [`BY_PREFIX`] or [`AS_TIER`].
+pub(crate) const ACCEPTS_STALE: HeaderName = HeaderName::from_static("x-datad-accepts-stale");
+/// The client's URL has [`STALE_PREFIX`](super::STALE_PREFIX), so links for it need that too.
+pub(crate) const BY_PREFIX: HeaderValue = HeaderValue::from_static("prefix");
+/// The client is a lower tier, which reads the mark of a stale response and decides for its own clients.
+pub(crate) const AS_TIER: HeaderValue = HeaderValue::from_static("tier");

@@ -31,6 +31,7 @@ mod outcome;
 mod ownership;
 mod plan;
 pub(crate) mod problem;
+mod removal;
 pub(crate) mod repository;
 pub(crate) mod scope;
 mod scrub_throttle;
@@ -69,6 +70,7 @@ pub use self::{
     mount::Mount,
     outcome::CachedResponse,
     ownership::{Ownership, WatchOwnership},
+    removal::RemovalPolicy,
     scrub_throttle::ScrubThrottle,
     update::{PeerFetch, UpdateContext, UpdateReason},
     version::{DataVersion, NotAVersion},
@@ -76,7 +78,7 @@ pub use self::{
 pub(crate) use self::{
     blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
     errors::is_shortage,
-    freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED},
+    freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED, STALE_PREFIX},
     header_names::BLOCK_MAP,
     messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, type_of},
     mount::{
@@ -122,7 +124,7 @@ pub(crate) const UNNAMED_SOURCE: &str = "other";
 ///   [`is_idempotent`](Self::is_idempotent), [`is_cacheable`](Self::is_cacheable), [`mounts`](Self::mounts),
 ///   [`mount_of`](Self::mount_of), [`has_affinity`](Self::has_affinity)
 /// - **Freshness**: [`freshness`](Self::freshness), [`validate`](Self::validate), [`version`](Self::version),
-///   [`has_part`](Self::has_part)
+///   [`has_part`](Self::has_part), [`removal_policy`](Self::removal_policy)
 /// - **Cache misses**: [`head_from_origin`](Self::head_from_origin), [`miss_policy`](Self::miss_policy), [`lane`](Self::lane),
 ///   [`serve_part`](Self::serve_part), [`begin_response`](Self::begin_response)
 /// - **Replication and storage**: [`export`](Self::export), [`verify`](Self::verify), [`capacity`](Self::capacity),
@@ -379,6 +381,12 @@ pub trait Provider: Send + Sync + 'static {
     /// The data cannot be read.
     async fn has_part(&self, key: &Key, part: &str) -> Result<bool, ProviderError> {
         if let Some(inner) = self.inner() { inner.has_part(key, part).await } else { Ok(false) }
+    }
+
+    /// Returns what clients get of a held key after an update or a validation has ended with [`UpdateError::NotFound`] or
+    /// [`UpdateError::Denied`]. By default they get the origin's answer.
+    fn removal_policy(&self, key: &Key) -> RemovalPolicy {
+        self.inner().map(|inner| inner.removal_policy(key)).unwrap_or_default()
     }
 
     // Cache misses

@@ -285,8 +285,8 @@ pub(crate) enum Report {
     FellBack(FallbackKind),
     /// A download has failed its digest.
     Corrupt,
-    /// The origin lacks it, but the copy stays.
-    Deleted,
+    /// The origin lacks it, and most other keys too.
+    Vanished,
 }
 
 /// The node, as a mirror sees it.

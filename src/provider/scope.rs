@@ -184,10 +184,9 @@ pub trait Scoped: Send + Sync {
         None
     }
 
-    /// Returns how long a copy is served as stale while the origin denies the credentials of all holders.
-    fn denial_grace(&self) -> Duration {
-        Duration::MAX
-    }
+    /// Tells the user why `request` gets no stale copy, and how to get one. The check has failed for `reason`, and the last
+    /// successful one was `age` ago.
+    fn explain_refusal(&self, request: &Parts, reason: &str, age: Option<Duration>) -> String;
 
     /// Tells the user that the last validation has failed for `reason`, if `response` has a way to do so.
     fn warn_stale(&self, response: Response<Body>, _reason: &str) -> Response<Body> {

@@ -80,6 +80,8 @@ pub struct UpdateContext {
     wanted_parts: Vec<String>,
     /// Set if the provider has decided the outcome without asking its origin.
     pub(crate) decided_locally: Arc<OnceLock<()>>,
+    /// Set if a successful update has only stored that the origin has deleted the key.
+    pub(crate) stored_deletion: Arc<OnceLock<()>>,
 }
 
 /// The progress of an update. Clones share the counters.
@@ -156,6 +158,7 @@ impl UpdateContext {
             derived: None,
             wanted_parts: Vec::new(),
             decided_locally: Arc::default(),
+            stored_deletion: Arc::default(),
         }
     }
 

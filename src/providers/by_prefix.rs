@@ -12,8 +12,8 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, Metric,
-        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, RequestPlan, Scoped, ScrubThrottle,
-        ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
+        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, RemovalPolicy, RequestPlan, Scoped,
+        ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
 
@@ -310,6 +310,10 @@ impl Provider for ByPrefix {
 
     fn freshness(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
         self.of(key).freshness(key, request, body)
+    }
+
+    fn removal_policy(&self, key: &Key) -> RemovalPolicy {
+        self.of(key).removal_policy(key)
     }
 
     fn awaits_checks(&self, key: &Key) -> bool {

@@ -40,6 +40,8 @@ mod origin;
 mod parts;
 #[cfg(any(feature = "exec", feature = "git"))]
 mod programs;
+#[cfg(any(feature = "exec", feature = "files", feature = "git"))]
+mod removal_policies;
 #[cfg(test)]
 mod testing;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]

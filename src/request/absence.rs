@@ -49,15 +49,21 @@ async fn recheck(shared: &Shared, key: &Key, part: Option<String>, check: BoxFut
         return;
     }
     let Shared { context, routing, .. } = shared;
-    let now = context.uptime();
-    let due = routing.origins.backoff().schedule_recheck(now, key);
-    sleep(due - now).await;
+    let due = next_round(shared, key).await;
     let run = async {
         if let Err(UpdateError::Denied(_) | UpdateError::Forbidden(_)) = check.await {
             routing.origins.backoff().suspend(context.uptime(), key, Query::Recheck, context.config.not_found_ttl);
         }
     };
     routing.validations.rechecks.join_running(&(key.clone(), part, due), run).await;
+}
+
+/// Waits for the next round of `key`, and returns the uptime at which that was due.
+pub(super) async fn next_round(shared: &Shared, key: &Key) -> Duration {
+    let now = shared.context.uptime();
+    let due = shared.routing.origins.backoff().schedule_recheck(now, key);
+    sleep(due - now).await;
+    due
 }
 
 async fn probe(shared: &Shared, key: &Key) -> Result<(), UpdateError> {

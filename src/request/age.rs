@@ -1,6 +1,6 @@
 //! Collects the input of the freshness decision, and tells clients the age and the lifetime of a response.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use http::{HeaderMap, Response, header, request::Parts};
 use tokio::time::Instant;
@@ -28,13 +28,12 @@ pub(super) fn client_limit(request: &Parts) -> Option<Duration> {
 /// monotonic clock, so it counts even if the fetch seems more recent.
 pub(super) fn of_version(shared: &Shared, key: &Key, version: DataVersion, mut meta: CacheMeta) -> CopyAge {
     let validated = shared.routing.validations.age(key, version, shared.context.uptime());
-    let now = shared.context.world.unix_ms();
     if validated.is_some() {
         meta.initial_age = Duration::ZERO;
     }
     CopyAge {
         meta,
-        confirmed: validated.or_else(|| version.age(now)).map(|age| confirmed(age, now)),
+        confirmed: validated.or_else(|| version.age(shared.context.world.unix_ms())),
         is_fetched: false,
         waited: Duration::ZERO,
     }
@@ -53,16 +52,7 @@ pub(super) fn of_response(shared: &Shared, key: &Key, began: Instant, response: 
     }
     // It comes straight from the origin, or from an upstream tier that has stated its age.
     let age = headers.remove(AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok()).map(Duration::from_millis);
-    CopyAge {
-        meta,
-        confirmed: Some(confirmed(age.unwrap_or_default(), shared.context.world.unix_ms())),
-        is_fetched: true,
-        waited: began.elapsed(),
-    }
-}
-
-fn confirmed(age: Duration, now_ms: u64) -> (Duration, SystemTime) {
-    (age, SystemTime::UNIX_EPOCH + Duration::from_millis(now_ms).saturating_sub(age))
+    CopyAge { meta, confirmed: Some(age.unwrap_or_default()), is_fetched: true, waited: began.elapsed() }
 }
 
 /// Sets `Age` and `Cache-Control` for the client.

@@ -13,6 +13,7 @@ use super::{
     early_response::send,
     hit::from_memory,
     policy::ServeStale,
+    removal,
     route::Router,
     stale_warning, zone_reads,
 };
@@ -44,6 +45,9 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
     AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
     if parts.extensions.get::<ToHandler>().is_none() {
         check_denied(&shared.context, &shared.lookup, key)?;
+        if let Some(parent) = removal::refused_parent(shared, key) {
+            removal::recheck_parent(shared, parent).boxed().await?;
+        }
     }
     if let Some(mut refusal) = shared.context.provider.as_ref().and_then(|provider| provider.refuse(key, &parts)) {
         refusal.extensions_mut().insert(here(shared));
@@ -58,12 +62,13 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
     let is_read = matches!(parts.method, Method::GET | Method::HEAD) && parts.extensions.get::<ToHandler>().is_none();
     let provider = shared.context.provider.as_ref().filter(|_| is_read && lifetime.is_none());
     let freshness = provider.map(|provider| provider.freshness(key, &parts, &[]));
-    if freshness == Some(Freshness::ByHeaders) {
-        lifetime = Some(Lifetime::Origin);
+    if let Some(own) = freshness.and_then(Freshness::lifetime) {
+        lifetime = Some(own);
         parts.headers.insert(MAX_AGE, ANY_AGE);
     }
     let routed = async {
         let began = tokio::time::Instant::now();
+        let not_found_ttl = shared.context.config.not_found_ttl;
         let mut response = send_once(shared, key, &parts, body, None).await?;
         if response.status() == StatusCode::PRECONDITION_FAILED && matches!(freshness, Some(Freshness::MaxAge(..))) {
             // The client may know a newer version.
@@ -75,8 +80,13 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
             return Ok(stale_warning::add(shared, key, &parts, response).await);
         };
         let mut copy = age::of_response(shared, key, began, &mut response);
-        // A failed precondition lacks the headers that give its lifetime.
-        let limit = if response.status().is_client_error() { Some(Duration::ZERO) } else { age::client_limit(&parts) };
+        let limit = match response.status() {
+            // A held folder lacks the file.
+            StatusCode::NOT_FOUND => age::client_limit(&parts).into_iter().chain([not_found_ttl]).min(),
+            // A failed precondition lacks the headers that give its lifetime.
+            status if status.is_client_error() => Some(Duration::ZERO),
+            _ => age::client_limit(&parts),
+        };
         let expired = needs_validation(lifetime, limit, &copy);
         // What an upstream tier has just sent may be as old as its own copy.
         let is_current = copy.is_fetched && is_confirmed_within(copy.own(), began.elapsed());
@@ -109,10 +119,8 @@ pub(crate) async fn complete_for_peer(
     request: &Parts,
     mut response: Response<Body>,
 ) -> Routed {
-    let lifetime = match &shared.context.provider {
-        Some(provider) if provider.freshness(key, request, &[]) == Freshness::ByHeaders => Some(Lifetime::Origin),
-        _ => shared.context.mount_of(key).and_then(|mount| mount.0.verbatim_lifetime(key)),
-    };
+    let own = shared.context.provider.as_ref().and_then(|provider| provider.freshness(key, request, &[]).lifetime());
+    let lifetime = own.or_else(|| shared.context.mount_of(key)?.0.verbatim_lifetime(key));
     if lifetime.is_some_and(|lifetime| completeness::is_partial(shared, key, lifetime, response.headers())) {
         response = serve_partial(shared, key, request, response).boxed().await?;
     }

@@ -22,11 +22,12 @@ use tracing::debug;
 
 use super::{
     origin_check::{ProbeNext, until_overdue},
-    scoped_update, served_early, stale_warning,
+    removal, scoped_update, served_early, stale_warning,
     validator::{Hedge, validate_here},
 };
 use crate::{
     core::{
+        catalog::OriginAnswer,
         placement::FAILOVERS_MAX,
         registry::HolderState,
         router::{Awaits, StaleReason, Validated, Wait},
@@ -40,9 +41,10 @@ use crate::{
             calls::{self, FetchKind},
         },
     },
-    provider::{Scope, UpdateError, UpdateReason},
+    provider::{RemovalPolicy, Scope, UpdateError, UpdateReason},
     runtime::{
-        Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest, validations::ValidationTerms,
+        Shared, lookup::Lookup, origins::Origins, peers::Peers, ports::updater::Interest, removals,
+        validations::ValidationTerms,
     },
 };
 
@@ -186,20 +188,25 @@ impl<'a> Failover<'a> {
         validated.filter(|validated| *validated != Validated::Stale(StaleReason::Timeout))
     }
 
-    /// Tries the credentials of the other holders. If all are denied, the copy is served as stale only for `grace`.
-    async fn after_denial(&self, terms: &ValidationTerms, grace: Duration) -> Validated {
-        let denied = Validated::Stale(StaleReason::Denied);
+    /// Validates at a holder that the origin does not deny, if there is one.
+    async fn after_denial(&self, terms: &ValidationTerms) -> Option<Validated> {
+        let node = self.try_other_credentials(&terms.scope, terms.wait).await?;
+        self.validate(NodeFault::Local, vec![node], terms, self.deadline).await
+    }
+
+    /// Returns another holder that the origin answers. If it denies all of them, and this node too, their grace period starts.
+    pub(crate) async fn try_other_credentials(&self, scope: &Scope, wait: Wait) -> Option<NodeName> {
         let mut others = self.holders();
         others.retain(|node| node != self.lookup.view.load().me());
-        let failures = match self.first_answered(others, &terms.scope, terms.wait).await {
-            Ok(node) => {
-                return self.validate(NodeFault::Local, vec![node], terms, self.deadline).await.unwrap_or(denied);
-            }
+        let failures = match self.first_answered(others, scope, wait).await {
+            Ok(node) => return Some(node),
             Err(failures) => failures,
         };
-        let are_all_denied = failures.iter().all(|reason| *reason == StaleReason::Denied);
-        let is_lasting = self.origins.denied_for(self.key).is_some_and(|time| time >= grace);
-        if are_all_denied && is_lasting { Validated::Stale(StaleReason::Revoked) } else { denied }
+        let are_all_denied = failures.iter().all(|reason| matches!(reason, StaleReason::Denied | StaleReason::Revoked));
+        if are_all_denied && self.origins.is_denied(self.key) {
+            self.origins.report(self.lookup, self.key, OriginAnswer::Denied).await;
+        }
+        None
     }
 
     /// Makes `node` a holder, because only those can validate.
@@ -260,20 +267,19 @@ pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &Validation
     let hedge =
         Hedge { validate: Box::pin(failover.hedge(shared, terms)), probe: probe_next(shared, key, &terms.scope) };
     let own = validate_here(shared, key, terms, Some(hedge)).await?;
-    let scoped = shared.context.provider.as_ref().and_then(|provider| provider.scoped(key));
-    let outcome = match (own, scoped.map(|scoped| scoped.denial_grace())) {
-        (Validated::Stale(StaleReason::Denied), Some(grace)) => Box::pin(failover.after_denial(terms, grace)).await,
+    let outcome = match own {
+        Validated::Stale(StaleReason::Denied) => Box::pin(failover.after_denial(terms)).await.unwrap_or(own),
         // An upstream tier refuses, but this one is set to serve.
-        (Validated::Stale(StaleReason::Revoked), None | Some(Duration::MAX)) => Validated::Stale(StaleReason::Denied),
-        (own, _) if may_be_own_failure(&own) => Box::pin(validate_elsewhere(&failover, own, terms, limit)).await,
-        (own, _) => own,
-    };
-    let outcome = match outcome {
-        Validated::Stale(reason) if reason != StaleReason::Deleted => {
-            Validated::Stale(standing_refusal(shared, key).await.unwrap_or(reason))
+        Validated::Stale(StaleReason::Revoked) if removals::policy(&shared.context, key) == RemovalPolicy::Keep => {
+            Validated::Stale(StaleReason::Denied)
         }
-        outcome => outcome,
+        own if may_be_own_failure(&own) => Box::pin(validate_elsewhere(&failover, own, terms, limit)).await,
+        own => own,
     };
+    // An outage must not bring back a copy that the origin has refused.
+    if let (Validated::Stale(_), Some(refusal)) = (&outcome, removal::refusal(shared, key)) {
+        return Ok(removal::reply(refusal));
+    }
     stale_warning::record(shared, key, &outcome);
     Ok(Box::pin(refuse_older_tip(shared, key, terms, &outcome)).await.unwrap_or(outcome))
 }
@@ -305,17 +311,6 @@ async fn refuse_older_tip(
     let name = served_early::lacking_tip(shared, key, &terms.scope).await?;
     let reason = format!("clients have fetched a newer {name} than the mirror has, and {cause}");
     Some(Validated::UpdateFailed(scoped_update::reply(shared, UpdateError::Unavailable(reason))))
-}
-
-/// Returns the origin's last answer if that keeps clients from the copy, because an outage must not bring the copy back.
-async fn standing_refusal(shared: &Shared, key: &Key) -> Option<StaleReason> {
-    let origins = &shared.routing.origins;
-    if origins.failed_check(key) == Some(StaleReason::Revoked) && origins.denied_for(key).is_some() {
-        return Some(StaleReason::Revoked);
-    }
-    let is_deleted = origins.deleted().get(key, shared.context.uptime()).is_some();
-    let source = shared.context.provider.as_ref()?.block_source(key).filter(|_| is_deleted)?;
-    source.block_map(key).await.map(|_| StaleReason::Deleted)
 }
 
 /// Returns the result of other nodes if it is better than this node's `own` failure. `limit` is the request timeout.

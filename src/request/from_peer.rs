@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use http::{Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -14,6 +14,7 @@ use super::{
     correct_claim::correct_claim,
     local::serve_local,
     policy::{FromObserver, RequestPolicy},
+    removal,
     replay::Replay,
     route::Router,
 };
@@ -21,7 +22,8 @@ use crate::{
     core::scrub::Why,
     key::Key,
     net::wire::{Purpose, Rejection, compat::answer_loop_check},
-    provider::{self, Body, VALIDATION},
+    provider::{self, Body, FRESH, VALIDATION},
+    route_error::RouteError,
     runtime::Shared,
 };
 
@@ -40,13 +42,18 @@ pub(crate) async fn serve_peer(
     }
     let limit = shared.context.config.request_patience;
     if matches!(purpose, Purpose::Serve | Purpose::Relay { .. }) && !request.headers().contains_key(VALIDATION) {
+        if let Some(parent) = removal::refused_parent(shared, key)
+            && let Err(error) = Box::pin(removal::recheck_parent(shared, parent)).await
+        {
+            return Ok(refused(&error));
+        }
         let inspected = timeout(limit, inspect(shared, key, request)).await;
         let (policy, inspected) = inspected.map_err(|_| Rejection::Malformed("its body timed out".into()))??;
         request = inspected;
         let is_repository = shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some());
         let may_miss =
             is_repository && request.method() == Method::POST && request.extensions().get::<FromObserver>().is_some();
-        if policy.max_age.is_some() || may_miss {
+        if policy.max_age.is_some() || may_miss || removal::refusal(shared, key).is_some() {
             return route_here(shared, key, request).await;
         }
     }
@@ -107,8 +114,19 @@ async fn route_here(shared: &Arc<Shared>, key: &Key, request: Request<Body>) -> 
         router.may_delegate = false;
         router.run().await
     };
-    routed.await.map_err(|error| {
-        debug!(%key, %error, "cannot serve a peer's request within its maximum age");
-        Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }
-    })
+    match routed.await {
+        Ok(response) => Ok(response),
+        Err(error @ (RouteError::NotFound { .. } | RouteError::Revoked { .. })) => Ok(refused(&error)),
+        Err(error) => {
+            debug!(%key, %error, "cannot serve a peer's request within its maximum age");
+            Err(Rejection::Busy { retry_after_ms: RETRY_AFTER_MS })
+        }
+    }
+}
+
+/// Passes on the origin's refusal as a response, so that the peer tries no other holder. That answer is not stale.
+fn refused(error: &RouteError) -> Response<Body> {
+    let mut response = provider::refusal(error.status(), error.to_string());
+    response.headers_mut().insert(VALIDATION, HeaderValue::from_static(FRESH));
+    response
 }

@@ -2,7 +2,7 @@
 
 use http::{Response, request::Parts};
 
-use super::age;
+use super::{age, removal};
 use crate::{
     core::{
         registry::HolderState,
@@ -25,12 +25,14 @@ pub(crate) fn from_memory(
     if shared.lookup.own_claim(key) != Some(HolderState::Ready) || request.headers.contains_key(AT_LEAST) {
         return None;
     }
+    if removal::refusal(shared, key).is_some() {
+        return None;
+    }
     let CachedResponse { mut response, meta, version } = provider.cached(key, request)?;
     let lifetime = match lifetime.ok_or_else(|| provider.freshness(key, request, &[])) {
         Ok(lifetime) => Some(lifetime),
-        Err(Freshness::Any) => None,
-        Err(Freshness::ByHeaders) => Some(Lifetime::Origin),
         Err(Freshness::MaxAge(..)) => return None,
+        Err(freshness) => freshness.lifetime(),
     };
     if let Some(lifetime) = lifetime {
         let copy = age::of_version(shared, key, version, meta);

@@ -30,6 +30,7 @@
 //! that fails for a reason of the node's own goes through `failover`. A request from a lower tier passes `loop_check` before either,
 //! and may end the `backoffs` of its key.
 //! What a client gets of a repository before a copy has it becomes a `pending_fetch`, and `absence` asks again for what its origin has lacked.
+//! A key that its origin has removed is always validated, and refused unless the origin has it again: see `removal`.
 //! `zone_reads` reports the reads that left the zone.
 //! A silent origin raises a `suspicion` on all members, and `origin_verdict` asks them whether it has failed.
 
@@ -64,6 +65,7 @@ mod policy;
 mod prebuffer;
 mod refetch_lost_version;
 mod relay;
+mod removal;
 mod replay;
 mod restart;
 mod resume;
@@ -73,6 +75,7 @@ mod scoped_update;
 mod served_body;
 mod served_early;
 pub(crate) mod service;
+mod stale_refusal;
 mod stale_warning;
 mod stall_probe;
 pub(crate) mod suspicion;
@@ -90,5 +93,6 @@ pub(crate) use self::{
     message::{Undelivered, deliver, deliver_to},
     policy::FromObserver,
     relay::pass_on,
+    stale_refusal::age_here,
     validator::{ask_origin_here, validate_here},
 };

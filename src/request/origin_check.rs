@@ -21,6 +21,7 @@ use tracing::{Instrument, debug, error, warn};
 use super::blocks::completeness;
 use crate::{
     core::{
+        catalog::OriginAnswer,
         membership::Capability,
         router::{StaleReason, Subject, Wait},
     },
@@ -242,6 +243,9 @@ impl OriginCheck {
         };
         let mut checked = checked.map_err(|_| StaleReason::Timeout)?;
         responded.cancel();
+        if let Some(answer) = self.answer_in(checked) {
+            shared.routing.origins.report(&shared.lookup, key, answer).await;
+        }
         // The download is as old as this check, so later requests must not join its update. They wait for the next check.
         if download.is_some()
             && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
@@ -251,6 +255,18 @@ impl OriginCheck {
             *target = Some(version.unwrap_or_default());
         }
         checked
+    }
+
+    /// Returns what a check says about the key's removal. A changed file is back only once its update has succeeded, and a denial
+    /// counts only if all holders get it.
+    fn answer_in(&self, checked: Checked) -> Option<OriginAnswer> {
+        match checked.map(|found| found.validation) {
+            Ok(Validation::Unchanged(_)) => Some(OriginAnswer::Present),
+            Ok(Validation::Changed(_)) if self.shared.context.is_repository(&self.key) => Some(OriginAnswer::Present),
+            Err(StaleReason::Deleted) => Some(OriginAnswer::Missing),
+            Err(StaleReason::Revoked) => Some(OriginAnswer::Revoked),
+            Ok(_) | Err(_) => None,
+        }
     }
 
     /// Runs the update that takes over the response. Returns whether it has succeeded, without waiting for one that has stalled.
@@ -321,7 +337,6 @@ impl OriginCheck {
             None => origins.record(key, error),
         }
         if matches!(error, Some(UpdateError::NotFound)) {
-            origins.record_deleted(key);
             shared.ports.refresher.deleted(key.clone());
         }
     }

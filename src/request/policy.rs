@@ -87,20 +87,36 @@ impl RequestPolicy {
                 needs_validation(Lifetime::Fixed(max_age), client_limit(request), &CopyAge::default())
                     .zip(Some(if_stale.into()))
             }
-            Some(Freshness::ByHeaders) => match request.headers.get(MAX_AGE) {
-                Some(stated) => expiry::stated_max_age(stated),
-                // The request comes from an observer or an earlier release.
-                None => client_limit(request).or(Some(expiry::HEURISTIC_MIN)),
-            }
-            .zip(Some(ServeStale::IfUpdateFails)),
+            Some(Freshness::ByHeaders) => stated_or(request, expiry::DEFAULT_LIFETIME),
+            Some(Freshness::Expires(max_age)) => stated_or(request, max_age),
             Some(Freshness::Any) | None => None,
         };
         Self { max_age, ..self }
     }
 
+    /// Demands a check of a key that its origin has refused within `max_age`. The copy is from before that, so a failed update must
+    /// not fall back to it.
+    pub(super) fn with_recheck(self, max_age: Duration) -> Self {
+        let max_age = match self.max_age {
+            Some((own, ServeStale::Never)) => (own.min(max_age), ServeStale::Never),
+            Some((own, _)) => (own.min(max_age), ServeStale::IfCheckFails),
+            None => (max_age, ServeStale::IfCheckFails),
+        };
+        Self { max_age: Some(max_age), ..self }
+    }
+
     pub(super) fn requirement(self) -> Requirement {
         if self.is_idempotent { Requirement::Monotonic } else { Requirement::None }
     }
+}
+
+/// Returns the maximum age that the entry node has stated. An observer states none, and its request gets `default`.
+fn stated_or(request: &Parts, default: Duration) -> Option<(Duration, ServeStale)> {
+    let max_age = match request.headers.get(MAX_AGE) {
+        Some(stated) => expiry::stated_max_age(stated)?,
+        None => client_limit(request).unwrap_or(default).min(default),
+    };
+    Some((max_age, ServeStale::IfUpdateFails))
 }
 
 impl Target {

@@ -10,6 +10,7 @@ use super::served_early;
 use crate::{
     core::{
         balancer::Need,
+        catalog::OriginAnswer,
         events::Why,
         membership::Capability,
         registry::{ClaimState, HolderState},
@@ -131,6 +132,9 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
     let has_asked_origin = result.is_err() || matches!(part, KeyPart::Named(_)) || context.progress_bytes() > 0;
     if has_asked_origin || scoped.skipped(key).is_some() {
         routing.origins.record(key, result.as_ref().err());
+    }
+    if matches!(result, Err(UpdateError::NotFound)) {
+        routing.origins.report(&shared.lookup, key, OriginAnswer::Missing).await;
     }
     let is_held =
         shared.lookup.own_claim(key).is_some_and(HolderState::is_there) && !shared.lookup.policy.standing(key).pending;

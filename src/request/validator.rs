@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     age,
     origin_check::{CheckPurpose, OriginCheck, ProbeNext, until_overdue},
-    scoped_update, served_early,
+    removal, scoped_update, served_early,
 };
 use crate::{
     core::{
@@ -27,7 +27,7 @@ use crate::{
     key::Key,
     net::wire::{Ensured, Rejection, calls::AskOrigin},
     provider::{
-        DataVersion, EarlyListing, Provider, Scope, Unstored, UpdateError, UpdateReason, Validation,
+        DataVersion, EarlyListing, Provider, RemovalPolicy, Scope, Unstored, UpdateError, UpdateReason, Validation,
         expiry::{CacheMeta, Lifetime},
     },
     runtime::{
@@ -165,6 +165,7 @@ impl Validator {
                 let reloaded = timeout(self.shared.context.config.request_patience / 2, self.reload(arrival, max_age));
                 reloaded.await.unwrap_or(Ok(Validated::Stale(StaleReason::Timeout)))?
             }
+            Err(StaleReason::Deleted) if self.is_removal_unrecorded() => Validated::UpdateFailed(Ensured::NotFound),
             // The update that an earlier check has caused may hang as well.
             Err(reason) if awaits == Awaits::Listing => Validated::Stale(reason),
             Err(reason) => {
@@ -209,6 +210,12 @@ impl Validator {
         self.provider.scoped(&self.key).is_some() && self.shared.routing.pending_fetches.of(&self.key).await.is_some()
     }
 
+    /// Returns whether the catalog has not taken the key's removal, because it is full or a member is too old.
+    fn is_removal_unrecorded(&self) -> bool {
+        self.shared.lookup.policy.removal(&self.key).is_none()
+            && matches!(self.provider.removal_policy(&self.key), RemovalPolicy::Refuse { .. })
+    }
+
     /// Returns whether its updates bypass the updater.
     fn is_scoped(&self) -> bool {
         !self.scope.is_all() || scoped_update::provider(&self.shared, &self.key).is_some()
@@ -216,6 +223,10 @@ impl Validator {
 
     /// Returns the result of a fetch or validation within `max_age`, if there was one.
     async fn recent(&self, max_age: Duration) -> Result<Option<Validated>, Rejection> {
+        if let Some(refusal) = removal::refusal(&self.shared, &self.key) {
+            let is_recent = self.shared.routing.origins.removals.was_repeated_within(&self.key, max_age, self.now());
+            return Ok(is_recent.then(|| removal::reply(refusal)));
+        }
         // A client may have been listed more than the copy has.
         if max_age.is_zero() || self.is_behind().await {
             return Ok(None);

@@ -9,13 +9,13 @@ use super::{context::Context, watches::Watches};
 use crate::{
     config::REPLICAS_MAX,
     core::{
-        catalog::PolicyIndex,
+        catalog::{PolicyIndex, Removal},
         membership::View,
         placement::{FAILOVERS_MAX, Ring, RingOptions, with_stand_ins},
         registry::{Changes, HolderState, Index, IndexWriter, KeyHasher},
     },
     key::{Key, NodeName},
-    provider::{HEADER, QUERY},
+    provider::{HEADER, QUERY, RemovalPolicy},
     util::published::Published,
 };
 
@@ -112,10 +112,15 @@ impl Lookup {
         holders.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// Returns whether `key` is unpinned, and [merely cached](crate::provider::Provider::is_disposable).
+    /// Returns whether `key` is unpinned, and either [merely cached](crate::provider::Provider::is_disposable) or deleted and refused.
     pub(crate) fn is_disposable(&self, key: &Key) -> bool {
-        self.context.provider.as_ref().is_some_and(|provider| provider.is_disposable(key))
-            && self.policy.pinned(key).is_none()
+        let Some(provider) = &self.context.provider else { return false };
+        let is_useless = || {
+            self.policy.removal(key) == Some(Removal::Deleted)
+                && matches!(provider.removal_policy(key), RemovalPolicy::Refuse { .. })
+                && !self.context.is_offline
+        };
+        (provider.is_disposable(key) || is_useless()) && self.policy.pinned(key).is_none()
     }
 
     /// The claim of this node for `key`.

@@ -14,6 +14,7 @@
 //! | `traffic` | the use of keys by clients |
 //! | `usage` | requests and bytes by source; a part of `traffic` |
 //! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates`, `blocks`, `batched_exports` |
+//! | `removals` | what origins have said about removed keys; a part of `origins` |
 //! | `admission` | how much the node does for its peers at once |
 //! | `lifecycle` | joined, ready, degraded, leaving; `saved_roster` and `certificates` |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
@@ -46,6 +47,7 @@ pub(crate) mod origins;
 pub(crate) mod peers;
 pub(crate) mod pending_fetches;
 pub(crate) mod ports;
+pub(crate) mod removals;
 pub(crate) mod routing;
 pub(crate) mod running_checks;
 pub(crate) mod running_updates;

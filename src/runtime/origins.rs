@@ -14,9 +14,10 @@ use std::{
 
 use tracing::warn;
 
-use super::context::Context;
+use super::{context::Context, lookup::Lookup, removals::RemovalReports};
 use crate::{
     core::{
+        catalog::OriginAnswer,
         membership::OriginProblemKind,
         router::{CircuitBreaker, RECOVERY_WAIT, StaleReason, Subject},
         updater::{Elsewhere, FailingKeys, NodeFault, OriginBackoff, OriginHealth, OriginLimits, Query},
@@ -29,8 +30,6 @@ use crate::{
 const FAULTS_MAX: usize = 65_536;
 /// How long the cause of a failure is remembered: as long as the failure can be cached.
 const FAULT_TTL: Duration = Duration::from_secs(60);
-const DELETED_MAX: usize = 10_000;
-const DELETED_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 const FAILED_CHECKS_MAX: usize = 65_536;
 const FAILED_CHECK_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 const SEARCHES_MAX: usize = 1_024;
@@ -43,14 +42,11 @@ pub(crate) struct Origins {
     backoff: Mutex<OriginBackoff>,
     limits: Mutex<OriginLimits>,
     failing: Mutex<FailingKeys>,
-    /// The held keys that their origin lacks.
-    deleted: Mutex<TtlMap<Key, ()>>,
+    pub(crate) removals: RemovalReports,
     health: Mutex<OriginHealth>,
     breaker: Mutex<CircuitBreaker>,
     /// Why the last validation of a repository failed.
     failed_checks: Mutex<TtlMap<Key, StaleReason>>,
-    /// When the origin first denied a repository since its last success.
-    denied_since: Mutex<TtlMap<Key, Duration>>,
     faults: Mutex<TtlMap<Key, Option<NodeFault>>>,
     searches: Mutex<TtlMap<Key, Duration>>,
     /// The clocks of the running fetches that have failed by their silence.
@@ -63,11 +59,10 @@ impl Origins {
             backoff: Mutex::default(),
             limits: Mutex::new(OriginLimits::new(&context.config.upstreams)),
             failing: Mutex::default(),
-            deleted: Mutex::new(TtlMap::new(DELETED_MAX)),
+            removals: RemovalReports::new(),
             health: Mutex::default(),
             breaker: Mutex::default(),
             failed_checks: Mutex::new(TtlMap::new(FAILED_CHECKS_MAX)),
-            denied_since: Mutex::new(TtlMap::new(FAILED_CHECKS_MAX)),
             faults: Mutex::new(TtlMap::new(FAULTS_MAX)),
             searches: Mutex::new(TtlMap::new(SEARCHES_MAX)),
             stalled: Mutex::default(),
@@ -118,15 +113,10 @@ impl Origins {
                 let is_known = self.failed_check(key) == Some(StaleReason::Deleted);
                 self.record_check(key, is_known.then_some(StaleReason::Deleted));
             }
-            Some(UpdateError::Denied(_)) if scoped.is_some() && self.denied_for(key).is_none() => {
-                lock(&self.denied_since).insert(key.clone(), now, now, FAILED_CHECK_TTL);
-            }
             Some(_) => {}
         }
         if let Some(error) = error {
             lock(&self.faults).insert(key.clone(), NodeFault::of(error), now, FAULT_TTL);
-        } else {
-            self.deleted().remove(key);
         }
         let skipped = scoped.and_then(|scoped| scoped.skipped(key));
         let mut failing = self.failing();
@@ -141,7 +131,7 @@ impl Origins {
                 failing.insert(now, &origin, key, OriginProblemKind::Denied, &denial(reason));
                 drop(failing);
                 if !was_denied {
-                    warn!(%key, %reason, "the origin rejected this node's credentials; existing copies are kept");
+                    warn!(%key, %reason, "the origin rejected this node's credentials; the copy is kept, and served for a grace period");
                 }
             }
             Some(_) => {}
@@ -154,6 +144,9 @@ impl Origins {
         let origin = self.name_of(key);
         self.backoff().record_response(now, &origin, key, None);
         self.breaker().record_response(now, &origin, key);
+        if self.is_denied(key) {
+            self.failing().remove(key);
+        }
         self.report_failure(&origin, key, &stale_upstream(reason));
     }
 
@@ -229,35 +222,26 @@ impl Origins {
         } else {
             lock(&self.failed_checks).remove(key);
         }
-        if matches!(failure, None | Some(StaleReason::Deleted)) {
-            lock(&self.denied_since).remove(key);
-        }
     }
 
     pub(crate) fn failed_check(&self, key: &Key) -> Option<StaleReason> {
         lock(&self.failed_checks).get(key, self.context.uptime()).copied()
     }
 
-    /// Returns for how long the origin has denied `key`, while no holder is known to have succeeded.
-    pub(crate) fn denied_for(&self, key: &Key) -> Option<Duration> {
-        let now = self.context.uptime();
-        lock(&self.denied_since).get(key, now).map(|since| now.saturating_sub(*since))
+    /// Returns whether the origin's last answer about `key` to this node was a denial.
+    pub(crate) fn is_denied(&self, key: &Key) -> bool {
+        matches!(self.failing().get(key), Some((OriginProblemKind::Denied, _)))
     }
 
-    /// Records that the origin lacks a held key.
-    pub(crate) fn record_deleted(&self, key: &Key) {
-        self.deleted().insert(key.clone(), (), self.context.uptime(), DELETED_TTL);
+    /// See [`RemovalReports::report`].
+    pub(crate) async fn report(&self, lookup: &Lookup, key: &Key, answer: OriginAnswer) {
+        self.removals.report(&self.context, lookup, key, answer).await;
     }
 
     /// Stops reporting a key that was removed, or copied from a peer.
     pub(crate) fn clear_problems(&self, key: &Key) {
         self.record_check(key, None);
         self.failing().remove(key);
-        self.deleted().remove(key);
-    }
-
-    pub(crate) fn deleted(&self) -> MutexGuard<'_, TtlMap<Key, ()>> {
-        lock(&self.deleted)
     }
 
     /// Returns the cause of the last failure for `key`, if another node might succeed.

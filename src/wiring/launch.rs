@@ -25,7 +25,8 @@ use crate::{
         identity::{Credentials, Identity},
     },
     operations::{
-        audit::audit, blocks, catch_up::deliver_hints, readiness, recency, scrub::scrub, self_check::self_check, usage,
+        audit::audit, blocks, catch_up::deliver_hints, readiness, recency, removals, scrub::scrub,
+        self_check::self_check, usage,
     },
     provider::{Handlers, Provider},
     request::pending_fetch,
@@ -141,6 +142,7 @@ impl Plan {
         shared.context.spawn(async move { lifecycle.certificates.log_expiries().await });
         shared.context.spawn(deliver_hints(shared.clone()));
         shared.context.spawn(pending_fetch::run(shared.clone()));
+        shared.context.spawn(removals::run(shared.clone()));
         shared.context.spawn(scrub(shared.clone()));
         shared.context.spawn(self_check(shared.clone()));
         shared.context.spawn(blocks::maintain(shared.clone()));

@@ -37,7 +37,7 @@ use crate::{
     },
     provider::{self, Body, Scope, UpdateReason},
     request::{
-        FromObserver, ask_origin_here, backoffs,
+        FromObserver, age_here, ask_origin_here, backoffs,
         correct_claim::correct_claim,
         derived, export_batch, failover,
         fetch_missing::renew_here,
@@ -117,6 +117,7 @@ impl PeerService for PeerServer {
             Call::HasFailed(call) => Reply::HasFailed(shared.routing.origins.has_fetch_failed(&call.key)),
             Call::Suspect(call) => noted(|| suspicion::receive(shared, call)),
             Call::FailedCheck(call) => Reply::CheckFailure(shared.routing.origins.failed_check(&call.key)),
+            Call::LastConfirmed(call) => Reply::AgeMs(age_here(shared, call).await),
             Call::FetchInstead(call) => calls::FetchInstead::respond(failover::fetch_instead(shared, call).await),
             Call::LoopCheck(call) => Reply::IsLoop(!shared.routing.tiers.admit(&call.key, &call.chain)),
             Call::Reaches(calls::Reaches { node }) => Reply::Reaches(shared.peers.is_connected(&node)),

@@ -1,5 +1,6 @@
 """Git requests that must not wait for downloads that they did not ask for, and the mirrors that follow them."""
 
+import dataclasses
 import os
 import shlex
 import shutil
@@ -188,7 +189,7 @@ def slow_origin(bench: Bench, report: Report) -> None:
                 bench.until_mirrored(name)
             row.seconds = time.monotonic() - began
             with bench.forge.outage("503"):
-                bench.clone(bench.cached, name)
+                bench.clone(dataclasses.replace(bench.cached, url=f"{bench.cached.url}/-/stale"), name)
 
 
 def speed(lab: Lab, report: Report) -> None:

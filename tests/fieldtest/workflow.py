@@ -34,7 +34,7 @@ class Recipe:
 
 
 RECIPES = {
-    "git": Recipe("git", "git", "demo/*"),
+    "git": Recipe("git", "git", "demo/*", outage_client="git_stale"),
     "curl": Recipe("files", "curl", "demo.tar"),
     "curl-probe": Recipe("files", "curl_probe", "demo.tar"),
     "pip": Recipe("pypi", "pip", "site/**/*"),

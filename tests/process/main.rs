@@ -41,6 +41,7 @@
 //! | `reload` | settings that change while a node runs |
 //! | `rights` | readers with rights: git, commands, rules that change, and how long a refusal takes |
 //! | `removal` | removing a machine that is gone for good from the list |
+//! | `removed` | files and repositories that their origin has changed, removed or made private |
 //! | `memory` | large repositories through small processes |
 //! | `service` | what systemd learns of a node, and the unit for it |
 //! | `traces` | one trace for each request, from the client to the origin |
@@ -99,6 +100,7 @@ mod redirects;
 mod released;
 mod reload;
 mod removal;
+mod removed;
 mod rights;
 mod service;
 mod store;

@@ -354,6 +354,10 @@ impl Scoped for Watched {
         self.latest_scoped().is_listing(request, body)
     }
 
+    fn explain_refusal(&self, request: &Parts, reason: &str, age: Option<Duration>) -> String {
+        self.latest_scoped().explain_refusal(request, reason, age)
+    }
+
     fn main_names(&self) -> Option<Scope> {
         self.latest_scoped().main_names()
     }

@@ -49,6 +49,8 @@ use crate::{
 
 /// The capacity of the catalog, about ten megabytes on disk and in memory. Further intents are refused.
 const RECORDS_MAX: usize = 65_536;
+/// The separate capacity for removals, and for the tombstones of those that have ended within a week.
+const REMOVALS_MAX: usize = 262_144;
 /// The limit for batches of forgets, which leaves space for pins and single forgets.
 const BATCH_RECORDS_MAX: usize = 60_000;
 /// Patterns that may be pinned: every lookup of a key's owners compares the key with each pattern.
@@ -179,7 +181,7 @@ impl State {
     async fn write(&mut self, keys: Vec<Key>, intent: Intent, after: HlcTimestamp) -> Result<Vec<Record>, IntentError> {
         keys.iter().try_for_each(|key| self.check_capacity(key, &intent))?;
         let added = keys.iter().filter(|key| !self.catalog.contains(key)).count();
-        if added > 1 && self.catalog.len() + added > BATCH_RECORDS_MAX {
+        if added > 1 && self.catalog.len_beside(&intent) + added > BATCH_RECORDS_MAX {
             return Err(IntentError::Full { limit: BATCH_RECORDS_MAX });
         }
         let physical = self.physical();
@@ -200,8 +202,9 @@ impl State {
             && !self.catalog.pins().any(|(pinned, _)| pinned == key);
         let patterns = || self.catalog.pins().filter(|(key, _)| is_pattern(key)).count();
         let full = |limit| Err(IntentError::Full { limit });
-        if self.catalog.len() >= RECORDS_MAX && !self.catalog.contains(key) {
-            return full(RECORDS_MAX);
+        let limit = if intent.register() == Register::Removal { REMOVALS_MAX } else { RECORDS_MAX };
+        if self.catalog.len_beside(intent) >= limit && !self.catalog.contains(key) {
+            return full(limit);
         }
         if is_new_pattern && patterns() >= PATTERNS_MAX { full(PATTERNS_MAX) } else { Ok(()) }
     }
@@ -287,8 +290,11 @@ impl State {
 
     /// Publishes to readers, and notifies the actors that have work to do.
     fn announce(&self, news: &[Record]) {
+        let (removals, others): (Vec<_>, Vec<_>) =
+            news.iter().cloned().partition(|record| record.intent.register() == Register::Removal);
         let (rules, others): (Vec<_>, Vec<_>) =
-            news.iter().cloned().partition(|record| record.intent.register() == Register::Deny);
+            others.into_iter().partition(|record| record.intent.register() == Register::Deny);
+        self.parts.lookup.policy.show_removals(&self.catalog, removals.iter().map(|record| &record.key));
         self.parts.lookup.policy.show_denials(&self.catalog, &Vec::from_iter(rules.iter().map(|record| &record.key)));
         self.parts.lookup.policy.show(&self.catalog, others.iter().map(|record| &record.key));
         self.publish_digest();
@@ -387,6 +393,7 @@ impl State {
             info!(dropped = merged.dropped.len(), "dropped records that other members have already collected");
             persisted = self.rewrite().await;
             self.parts.lookup.policy.show(&self.catalog, &merged.dropped);
+            self.parts.lookup.policy.show_removals(&self.catalog, &merged.dropped);
         }
         if let Err(error) = persisted {
             error!(%error, "cannot persist pulled catalog records");

@@ -69,7 +69,11 @@ async fn call_provider(
     let stale = upstream.stale.filter(|_| is_refresh && context.changed() == Some(false));
     match stale.map(|label| StaleReason::from_label(label.as_bytes())) {
         None => result,
-        Some(StaleReason::Deleted) => Err(UpdateError::NotFound),
+        Some(StaleReason::Deleted) => {
+            // The upstream tier still serves it, so this one records no removal.
+            let _ = context.decided_locally.set(());
+            Err(UpdateError::NotFound)
+        }
         Some(reason) => Err(UpdateError::Unavailable(stale_upstream(reason))),
     }
 }

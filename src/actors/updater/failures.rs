@@ -61,7 +61,6 @@ pub(super) fn record(parts: &Parts, key: &Key, work: &Work, error: UpdateError, 
         parts.routing.origins.backoff().suspend(parts.context.uptime(), key, Query::Repair, backoff);
     }
     if is_held && reply == Ensured::NotFound {
-        parts.routing.origins.record_deleted(key);
         parts.refresher.deleted(key.clone());
     }
     if is_held {

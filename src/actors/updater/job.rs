@@ -28,6 +28,7 @@ use super::{
 use crate::{
     core::{
         balancer::giver,
+        catalog::OriginAnswer,
         events::Why,
         membership::Capability,
         registry::{ClaimState, HolderState, Versions},
@@ -552,7 +553,19 @@ async fn record_update(parts: &Parts, task: &Task, context: &UpdateContext, outc
         [] if is_answer && context.decided_locally.get().is_some() => {}
         // A preempted update says nothing about the origin.
         [] if cancel.is_cancelled() && matches!(outcome, Err(UpdateError::Unavailable(_))) => {}
-        [] => parts.routing.origins.record(key, outcome.as_ref().err()),
+        [] => {
+            let origins = &parts.routing.origins;
+            origins.record(key, outcome.as_ref().err());
+            let answer = match outcome {
+                Ok(()) if context.stored_deletion.get().is_some() => Some(OriginAnswer::Deleted),
+                Ok(()) => Some(OriginAnswer::Present),
+                Err(UpdateError::NotFound) => Some(OriginAnswer::Missing),
+                Err(_) => None,
+            };
+            if let Some(answer) = answer {
+                origins.report(&parts.lookup, key, answer).await;
+            }
+        }
         _ if outcome.is_ok() => parts.routing.origins.clear_problems(key),
         _ => {}
     }

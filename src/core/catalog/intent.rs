@@ -1,11 +1,11 @@
-//! Pins, forgets and deny rules, as nodes store and send them.
+//! Pins, forgets, deny rules and removals, as nodes store and send them.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
-use super::hlc::HlcTimestamp;
+use super::{hlc::HlcTimestamp, removal::Removal};
 use crate::{
     config::REPLICAS_MAX,
     key::{Key, NodeName},
@@ -24,6 +24,10 @@ pub(crate) enum Intent {
     Deny { reason: Arc<str> },
     /// Remove the deny rule.
     Undeny,
+    /// The origin no longer serves the key.
+    Remove(Removal),
+    /// The origin serves it again, or no node holds it any more.
+    Restore,
 }
 
 /// The longest reason for a deny rule. It must fit into a status line.
@@ -35,6 +39,7 @@ pub(crate) enum Register {
     Pin,
     Forget,
     Deny,
+    Removal,
 }
 
 impl Intent {
@@ -43,6 +48,7 @@ impl Intent {
             Self::Pin { .. } | Self::Unpin => Register::Pin,
             Self::Forget => Register::Forget,
             Self::Deny { .. } | Self::Undeny => Register::Deny,
+            Self::Remove(_) | Self::Restore => Register::Removal,
         }
     }
 
@@ -51,7 +57,7 @@ impl Intent {
         match self {
             Self::Pin { replicas } => (1..=REPLICAS_MAX).contains(&usize::from(*replicas)),
             Self::Deny { reason } => reason.len() <= REASON_BYTES_MAX && !reason.contains(char::is_control),
-            Self::Unpin | Self::Forget | Self::Undeny => true,
+            Self::Unpin | Self::Forget | Self::Undeny | Self::Remove(_) | Self::Restore => true,
         }
     }
 }

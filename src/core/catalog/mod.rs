@@ -2,7 +2,7 @@
 //! forgets, for every node's disk.
 //!
 //! `intent` defines a record, `hlc` its timestamp, `state` the merged set, `policy` the index for readers, `frames` the
-//! disk format, and `acknowledged` the public results.
+//! disk format, and `acknowledged` the public results. A `removal` is an origin's intent: the nodes record it like a pin.
 //!
 //! **The promise.** A node acknowledges a pin, unpin or forget when it is on its own disk and it has asked every other
 //! member to record it too. The reply names the members that have written it, those that have not, and why. The latter
@@ -19,6 +19,7 @@ pub(crate) mod frames;
 mod hlc;
 mod intent;
 mod policy;
+mod removal;
 pub(crate) mod state;
 
 pub use self::acknowledged::{DenyRule, IntentAck, IntentError, PendingMember, Pin};
@@ -27,5 +28,6 @@ pub(crate) use self::{
     hlc::{HlcTimestamp, HybridClock},
     intent::{Intent, KeyPattern, REASON_BYTES_MAX, Record, Register, Stamp, is_pattern},
     policy::PolicyIndex,
+    removal::{OriginAnswer, Refusal, Removal},
     state::{Catalog, Page},
 };

@@ -6,7 +6,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
@@ -14,6 +17,7 @@ use papaya::HashMap;
 
 use super::{
     intent::{KeyPattern, is_pattern},
+    removal::Removal,
     state::{Catalog, KeyPolicy},
 };
 use crate::{
@@ -40,6 +44,9 @@ pub(crate) struct PolicyIndex {
     standings: HashMap<Key, KeyPolicy, KeyHasher>,
     patterns: ArcSwap<Vec<Pattern>>,
     pub(crate) denied: ArcSwap<DenyList>,
+    removals: HashMap<Key, Removal, KeyHasher>,
+    /// Spares each hit a lookup while there are none.
+    has_removals: AtomicBool,
     prefixes: BTreeMap<String, usize>,
     replicas: usize,
     /// The listener for changes.
@@ -49,6 +56,8 @@ pub(crate) struct PolicyIndex {
 impl PolicyIndex {
     pub(crate) fn new(config: &NodeConfig, hasher: KeyHasher) -> Self {
         Self {
+            removals: HashMap::with_hasher(hasher.clone()),
+            has_removals: AtomicBool::new(false),
             standings: HashMap::with_hasher(hasher),
             patterns: ArcSwap::default(),
             denied: ArcSwap::default(),
@@ -132,6 +141,33 @@ impl PolicyIndex {
         self.standings.pin().get(key).copied().unwrap_or_default()
     }
 
+    /// Returns whether any key has a removal.
+    pub(crate) fn has_removals(&self) -> bool {
+        self.has_removals.load(Ordering::Acquire)
+    }
+
+    /// Returns why the origin no longer serves `key` itself, if that is known.
+    pub(crate) fn removal(&self, key: &Key) -> Option<Removal> {
+        if self.has_removals() { self.removals.pin().get(key).copied() } else { None }
+    }
+
+    /// Returns all removals, by key.
+    pub(crate) fn removals(&self) -> BTreeMap<Key, Removal> {
+        self.removals.pin().iter().map(|(key, removal)| (key.clone(), *removal)).collect()
+    }
+
+    /// Publishes the removals of `keys` in `catalog`.
+    pub(crate) fn show_removals<'a>(&self, catalog: &Catalog, keys: impl IntoIterator<Item = &'a Key>) {
+        let removals = self.removals.pin();
+        for key in keys {
+            match catalog.removal(key) {
+                Some(removal) => removals.insert(key.clone(), removal),
+                None => removals.remove(key),
+            };
+        }
+        self.has_removals.store(!removals.is_empty(), Ordering::Release);
+    }
+
     /// Returns the individually pinned keys, in no order.
     pub(crate) fn pinned_keys(&self) -> Vec<Key> {
         let standings = self.standings.pin();
@@ -175,6 +211,7 @@ impl PolicyIndex {
     pub(crate) fn show_all(&self, catalog: &Catalog) {
         let before: BTreeSet<Key> = self.standings.pin().keys().cloned().collect();
         self.show(catalog, catalog.keys().chain(&before));
+        self.show_removals(catalog, catalog.keys().chain(self.removals().keys()));
         let shown = self.denied.load();
         let denied = catalog.keys().filter(|key| catalog.denial(key).is_some());
         self.show_denials(catalog, &Vec::from_iter(shown.iter().map(|rule| &rule.pattern).chain(denied)));

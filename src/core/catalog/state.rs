@@ -1,8 +1,8 @@
 //! The catalog itself, pure: a map of last-writer-wins registers that merges in any order to the
 //! same state.
 //!
-//! A key has three registers: its *pin* (on a number of nodes, or not at all), its *forget* and its *deny rule*. They
-//! are apart because a later pin must not make a node that was away miss a forget. A register holds
+//! A key has four registers: its *pin* (on a number of nodes, or not at all), its *forget*, its *deny rule* and its *removal*.
+//! They are apart because a later pin must not make a node that was away miss a forget. A register holds
 //! the record with the largest stamp, so merging is commutative, associative and idempotent
 //! (Shapiro et al., *Conflict-free Replicated Data Types*, 2011, section 3). A pin counts if it is
 //! later than the forget of the same key.
@@ -33,11 +33,12 @@ use siphasher::sip::SipHasher13;
 use super::{
     hlc::HlcTimestamp,
     intent::{Intent, Record, Register, Stamp, is_pattern},
+    removal::Removal,
 };
 use crate::key::Key;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Entry([Option<(Stamp, Intent)>; 3]);
+struct Entry([Option<(Stamp, Intent)>; 4]);
 
 impl Entry {
     fn records(&self, key: &Key) -> impl Iterator<Item = Record> {
@@ -92,6 +93,8 @@ pub(crate) struct Catalog {
     floor: HlcTimestamp,
     sum: u64,
     records: usize,
+    /// How many of them are in the register of removals.
+    removal_records: usize,
 }
 
 impl Catalog {
@@ -122,6 +125,11 @@ impl Catalog {
     /// Returns the reason for which `pattern` is denied, if it is.
     pub(crate) fn denial(&self, pattern: &Key) -> Option<&Arc<str>> {
         if let (_, Intent::Deny { reason }) = self.get(pattern, Register::Deny)? { Some(reason) } else { None }
+    }
+
+    /// Returns why the origin no longer serves `key`, if that is recorded.
+    pub(crate) fn removal(&self, key: &Key) -> Option<Removal> {
+        if let (_, Intent::Remove(removal)) = self.get(key, Register::Removal)? { Some(*removal) } else { None }
     }
 
     /// Returns the records that are not among another node's records of the keys after `after`. Once those are merged,
@@ -161,8 +169,11 @@ impl Catalog {
     /// without them. Only while all members are alive and agree.
     pub(crate) fn collect(&mut self, floor: HlcTimestamp) -> Vec<Key> {
         self.raise_floor(floor);
-        let counts =
-            |record: &Record, entry: &Entry| matches!(record.intent, Intent::Pin { .. }) && entry.pinned().is_some();
+        let counts = |record: &Record, entry: &Entry| match record.intent {
+            Intent::Pin { .. } => entry.pinned().is_some(),
+            Intent::Remove(_) => true,
+            _ => false,
+        };
         let over: Vec<Record> = self
             .entries
             .iter()
@@ -197,6 +208,11 @@ impl Catalog {
     /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.records
+    }
+
+    /// Returns the number of records that share a limit with `intent`. Removals have their own, so they leave space for pins.
+    pub(crate) fn len_beside(&self, intent: &Intent) -> usize {
+        if intent.register() == Register::Removal { self.removal_records } else { self.records - self.removal_records }
     }
 
     /// Returns the latest time of a record for `key`.
@@ -295,12 +311,15 @@ impl Catalog {
     /// Adds a record to the digest, or removes it. A sum of hashes is independent of order and reversible.
     fn account(&mut self, record: &Record, added: bool) {
         let hash = hash(record);
+        let removals = usize::from(record.intent.register() == Register::Removal);
         if added {
             self.sum = self.sum.wrapping_add(hash);
             self.records += 1;
+            self.removal_records += removals;
         } else {
             self.sum = self.sum.wrapping_sub(hash);
             self.records -= 1;
+            self.removal_records -= removals;
         }
     }
 }
@@ -320,6 +339,8 @@ fn hash(record: &Record) -> u64 {
         Intent::Forget => [3, 0],
         Intent::Deny { .. } => [4, 0],
         Intent::Undeny => [5, 0],
+        Intent::Remove(_) => [6, 0],
+        Intent::Restore => [7, 0],
     });
     state.finish()
 }

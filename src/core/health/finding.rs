@@ -40,8 +40,22 @@ impl Finding {
             severity: Severity::Note,
             kind: "deleted",
             node: None,
-            message: format!("the cluster holds `{}`{others}, which the origin has deleted", keys.first()?),
+            message: format!("the cluster holds `{}`{others}, which the origin has removed", keys.first()?),
             advice: "`keys --deleted` lists them; `forget` or --drop-deleted removes them",
+        })
+    }
+
+    /// Names the first of the pinned keys that clients no longer get.
+    pub(crate) fn pins_refused(keys: &[Key]) -> Option<Self> {
+        Some(Self {
+            severity: Severity::Warning,
+            kind: "pin_refused",
+            node: None,
+            message: format!(
+                "clients do not get the pinned {}: the origin has removed it, or keeps denying it",
+                example(keys.first()?, keys.len())
+            ),
+            advice: "restore it at the origin, serve the copy with --cache-rule 'GLOB deleted=keep', or `forget` it",
         })
     }
 }

@@ -34,6 +34,8 @@ impl Capability<'static> {
     pub(crate) const EARLY_LISTINGS: Self = Self("early");
     /// Relays any request for a repository on behalf of a member that has found no disk space for it.
     pub(crate) const RELAYS: Self = Self("relays");
+    /// Stores the removals of origins in its catalog, and refuses the removed keys.
+    pub(crate) const REMOVALS: Self = Self("removals");
     /// Its application has taken it out of hosting, or it is aside. This changes while the node runs.
     pub(crate) const NO_ACTORS: Self = Self("no-actors");
     /// Is on the ring only for its actors or caches, and owns no provider's keys. Depends on the node, not the release.
@@ -81,6 +83,7 @@ impl Capability<'static> {
         Self::DENY_NAMES,
         Self::EARLY_LISTINGS,
         Self::RELAYS,
+        Self::REMOVALS,
     ];
     /// Those of release 0.4.0.
     pub(super) const V0_4: &[Self] = &[

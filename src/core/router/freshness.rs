@@ -1,6 +1,6 @@
 //! Decides whether a copy may be served without a validation (RFC 9111, section 4.2). Every source uses this one rule.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use crate::provider::{
     expiry::{CacheMeta, Lifetime},
@@ -16,8 +16,8 @@ const OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CopyAge {
     pub(crate) meta: CacheMeta,
-    /// The time since its last fetch or validation, and the clock's time then.
-    pub(crate) confirmed: Option<(Duration, SystemTime)>,
+    /// The time since its last fetch or validation.
+    pub(crate) confirmed: Option<Duration>,
     /// Whether it was fetched for this request.
     pub(crate) is_fetched: bool,
     /// How long the request has waited for that fetch, which is part of the copy's age.
@@ -26,17 +26,16 @@ pub(crate) struct CopyAge {
 
 impl CopyAge {
     pub(crate) fn own(&self) -> Duration {
-        self.confirmed.map_or(Duration::ZERO, |(age, _)| age)
+        self.confirmed.unwrap_or_default()
     }
 
     /// Returns how long after its fetch or validation the copy is fresh, or `None` if it never expires.
     pub(crate) fn max_age(&self, lifetime: Lifetime) -> Option<Duration> {
-        let of_origin = || self.meta.lifetime(self.confirmed.map_or(SystemTime::UNIX_EPOCH, |(_, at)| at));
         match lifetime {
             Lifetime::Forever => None,
             Lifetime::Fixed(max_age) => Some(max_age),
-            Lifetime::AtMost(limit) => Some(of_origin().min(limit)),
-            Lifetime::Origin => Some(of_origin().saturating_sub(self.meta.initial_age)),
+            Lifetime::AtMost(limit) => Some(self.meta.lifetime().min(limit)),
+            Lifetime::Origin => Some(self.meta.lifetime().saturating_sub(self.meta.initial_age)),
         }
     }
 }
@@ -47,7 +46,7 @@ pub(crate) fn needs_validation(lifetime: Lifetime, limit: Option<Duration>, copy
     // A copy from an upstream tier may be old although it has just been fetched.
     let was_fresh_on_arrival = is_confirmed_within(copy.own(), copy.waited.saturating_add(max_age));
     let is_new = copy.is_fetched && (limit.is_none() || copy.own() <= JUST_FETCHED || was_fresh_on_arrival);
-    let is_fresh = is_new || copy.confirmed.is_some_and(|(age, _)| age < max_age);
+    let is_fresh = is_new || copy.confirmed.is_some_and(|age| age < max_age);
     (!is_fresh).then_some(max_age)
 }
 
@@ -94,7 +93,7 @@ mod tests {
     #[test]
     fn a_copy_expires_by_the_rule_its_origin_and_the_client() {
         let s = Duration::from_secs;
-        let meta = CacheMeta { explicit: Some(s(100)), modified: None, initial_age: s(30) };
+        let meta = CacheMeta { explicit: Some(s(100)), initial_age: s(30) };
         for (lifetime, limit, age, is_fetched, expected) in [
             (Forever, Some(0), None, false, None),
             (Origin, None, Some(69), false, None),
@@ -106,12 +105,7 @@ mod tests {
             (Fixed(s(0)), None, Some(9), true, None),
             (Origin, Some(5), Some(9), true, Some(5)),
         ] {
-            let copy = CopyAge {
-                meta,
-                confirmed: age.map(|age| (s(age), SystemTime::UNIX_EPOCH)),
-                is_fetched,
-                waited: Duration::ZERO,
-            };
+            let copy = CopyAge { meta, confirmed: age.map(s), is_fetched, waited: Duration::ZERO };
             assert_eq!(needs_validation(lifetime, limit.map(s), &copy), expected.map(s), "{lifetime:?} {copy:?}");
         }
     }

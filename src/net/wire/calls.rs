@@ -15,7 +15,7 @@ use super::{
     refusal::Rejection,
     reports::KeyReport,
     revision::{
-        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_LISTINGS, REVISION_PRESUMED,
+        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_LISTINGS, REVISION_PRESUMED, REVISION_REMOVALS,
         REVISION_SUSPICIONS, REVISION_VALIDATE, REVISION_VERDICTS, REVISION_VERSIONS,
     },
 };
@@ -279,6 +279,13 @@ pub(crate) struct FailedCheck {
     pub(crate) key: Key,
 }
 
+/// Asks a holder how many milliseconds ago the origin last confirmed a part of its copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastConfirmed {
+    pub(crate) key: Key,
+    pub(crate) scope: Scope,
+}
+
 /// Asks whether a node has a connection to `node`, and so can relay to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reaches {
@@ -524,6 +531,7 @@ pub(crate) enum Call {
     FailedCheck(FailedCheck),
     ValidateListing(ValidateListing),
     Suspect(Suspect),
+    LastConfirmed(LastConfirmed),
 }
 
 impl Call {
@@ -547,8 +555,8 @@ impl Call {
                 let Ensure { key, timeout_ms, hops, ring } = call.clone();
                 Some(if is_create { Self::Create(Create { key, timeout_ms, hops, ring }) } else { Self::Ensure(call) })
             }
-            Self::Intend(Intend { mut records }) if revision < REVISION_CAUSES => {
-                records.retain(|record| record.intent.register() != Register::Deny);
+            Self::Intend(Intend { mut records }) if revision < REVISION_REMOVALS => {
+                records.retain(|record| knows(revision, record));
                 (!records.is_empty()).then_some(Self::Intend(Intend { records }))
             }
             call => (revision >= call.since()).then_some(call),
@@ -569,6 +577,7 @@ impl Call {
             Self::ExportBatch(_) => REVISION_CONCERNS,
             Self::ValidateListing(_) => REVISION_LISTINGS,
             Self::Suspect(_) => REVISION_SUSPICIONS,
+            Self::LastConfirmed(_) => REVISION_REMOVALS,
             Self::ValidateWaiting(_) | Self::AskOrigin(_) | Self::HasFailed(_) | Self::FailedCheck(_) => {
                 REVISION_VERDICTS
             }
@@ -579,6 +588,15 @@ impl Call {
             }
             _ => 0,
         }
+    }
+}
+
+/// Returns whether a peer of this revision can read `record`.
+fn knows(revision: u16, record: &Record) -> bool {
+    match record.intent.register() {
+        Register::Pin | Register::Forget => true,
+        Register::Deny => revision >= REVISION_CAUSES,
+        Register::Removal => revision >= REVISION_REMOVALS,
     }
 }
 
@@ -624,6 +642,7 @@ pub(crate) enum Reply {
     Exported(Vec<Option<SmallExport>>),
     CheckFailure(Option<StaleReason>),
     HasFailed(bool),
+    AgeMs(Option<u64>),
 }
 
 impl Reply {
@@ -636,8 +655,8 @@ impl Reply {
             Self::Validated(Validated::Stale(StaleReason::Revoked)) if revision < REVISION_VERDICTS => {
                 Self::Validated(Validated::Stale(StaleReason::Denied))
             }
-            Self::Catalog(mut page) if revision < REVISION_CAUSES => {
-                page.records.retain(|record| record.intent.register() != Register::Deny);
+            Self::Catalog(mut page) if revision < REVISION_REMOVALS => {
+                page.records.retain(|record| knows(revision, record));
                 Self::Catalog(page)
             }
             other => other,
@@ -713,6 +732,7 @@ requests! {
     Call::HasFailed(HasFailed) => Reply::HasFailed(bool),
     Call::FailedCheck(FailedCheck) => Reply::CheckFailure(Option<StaleReason>),
     Call::Suspect(Suspect) => Reply::Noted(()),
+    Call::LastConfirmed(LastConfirmed) => Reply::AgeMs(Option<u64>),
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
     Call::Missed(Missed) => Reply::MissNoted(()),

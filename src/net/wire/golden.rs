@@ -345,3 +345,19 @@ fn the_wire_form_of_verdicts_on_origins_is_pinned() {
     pinned(&Reply::CheckFailure(Some(StaleReason::Revoked)), "230106");
     pinned(&Reply::HasFailed(true), "2401");
 }
+
+#[test]
+fn the_wire_form_of_removals_is_pinned() {
+    use crate::{
+        core::catalog::{Intent, Removal},
+        provider::Scope,
+    };
+    pinned(&Intent::Remove(Removal::Deleted), "0500");
+    pinned(&Intent::Remove(Removal::Vanished { since_ms: 7 }), "050107");
+    pinned(&Intent::Remove(Removal::Denied { since_ms: 7 }), "050207");
+    pinned(&Intent::Remove(Removal::Revoked), "0503");
+    pinned(&Intent::Restore, "06");
+    let call = super::calls::LastConfirmed { key: Key::new("k").unwrap(), scope: Scope::all() };
+    pinned(&StreamHeader::Call(call.into()), "0133016b0100");
+    pinned(&Reply::AgeMs(Some(7)), "250107");
+}

@@ -4,7 +4,7 @@
 pub(crate) const ALPN: &[u8] = b"datad/1";
 
 /// The revision of the messages below that this build speaks.
-pub(crate) const REVISION: u16 = 15;
+pub(crate) const REVISION: u16 = 16;
 
 /// The revision of release 0.5.0, which the simulator runs beside this one.
 pub(crate) const REVISION_PREVIOUS_RELEASE: u16 = 10;
@@ -50,6 +50,9 @@ pub(crate) const REVISION_TRACED_CALLS: u16 = 14;
 
 /// The first revision that knows `Suspect`.
 pub(crate) const REVISION_SUSPICIONS: u16 = 15;
+
+/// The first revision that knows `LastConfirmed`, `Intent::Remove` and `Intent::Restore`.
+pub(crate) const REVISION_REMOVALS: u16 = 16;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP
 /// datagram.

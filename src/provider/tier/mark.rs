@@ -27,7 +27,7 @@ pub(crate) struct FailureCause {
 impl FailureCause {
     pub(crate) fn of(error: &RouteError) -> Self {
         let is_relayed = match error {
-            RouteError::NotFound { .. } | RouteError::Forbidden { .. } => true,
+            RouteError::NotFound { .. } | RouteError::Forbidden { .. } | RouteError::Revoked { .. } => true,
             RouteError::Failed { attempts, .. } => {
                 error.status() == StatusCode::SERVICE_UNAVAILABLE
                     && error.kind() == FailureKind::Other

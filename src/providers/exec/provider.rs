@@ -15,13 +15,14 @@ use crate::{
     fs::Durable,
     key::{Key, KeyError},
     provider::{
-        Body, CLIENT, Capacity, Description, Lane, Provider, ProviderError, ServeError, UpdateContext, UpdateError,
-        UpdateReason,
+        Body, CLIENT, Capacity, Description, Lane, Provider, ProviderError, RemovalPolicy, ServeError, UpdateContext,
+        UpdateError, UpdateReason,
     },
     providers::{
         AllowList,
         key_store::capacity_of,
         programs::{Bridge, listen},
+        removal_policies::RemovalPolicies,
     },
 };
 
@@ -59,6 +60,7 @@ pub struct Exec {
     key_depth: Option<usize>,
     allow: AllowList,
     durable: Durable,
+    removal_policies: RemovalPolicies,
 }
 
 impl Exec {
@@ -79,7 +81,14 @@ impl Exec {
             durable.create_folder(folder).map_err(at)?;
         }
         let program = Program::new(&config, folder)?;
-        Ok(Self { program, data, key_depth: config.key_depth, allow: config.allow, durable })
+        let removal_policies = RemovalPolicies::default();
+        Ok(Self { program, data, key_depth: config.key_depth, allow: config.allow, durable, removal_policies })
+    }
+
+    /// Sets what clients get of each held key after the program has reported that the origin lacks it. By default they get 404.
+    #[must_use]
+    pub fn with_removal_policy(self, policy: impl Fn(&Key) -> RemovalPolicy + Send + Sync + 'static) -> Self {
+        Self { removal_policies: RemovalPolicies::new(policy), ..self }
     }
 
     /// Runs `update`, which copies from the URL `peer` if there is one.
@@ -173,6 +182,10 @@ impl Provider for Exec {
 
     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> {
         self.program.keys().boxed()
+    }
+
+    fn removal_policy(&self, key: &Key) -> RemovalPolicy {
+        self.removal_policies.of(key)
     }
 
     fn lane(&self, _key: &Key) -> Lane {

@@ -17,8 +17,8 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, MissPolicy,
-        Mount, PassThrough, Provider, ProviderError, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
-        header_names::SHA256,
+        Mount, PassThrough, Provider, ProviderError, RemovalPolicy, ScrubThrottle, ServeError, UpdateContext,
+        UpdateError, Validation, header_names::SHA256,
     },
     providers::{escape::object_key, exists_at_origin, origin::identity},
 };
@@ -143,6 +143,10 @@ impl Provider for Files {
         }
         let file = self.key_depth.and_then(|_| Key::from_path(request.uri.path()).ok());
         (self.freshness)(file.as_ref().unwrap_or(key))
+    }
+
+    fn removal_policy(&self, key: &Key) -> RemovalPolicy {
+        self.removal_policies.of(key)
     }
 
     fn awaits_checks(&self, _key: &Key) -> bool {

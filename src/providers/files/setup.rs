@@ -12,12 +12,13 @@ use super::{
 use crate::{
     fs::{Durable, FileSystem, Os},
     key::Key,
-    provider::{Block, Freshness, Mount, UpdateError},
+    provider::{Block, Freshness, Mount, RemovalPolicy, UpdateError},
     providers::{
         AllowList, Origin, UpstreamUrls,
         key_store::KeyStore,
         origin::{client::OriginHttp, error::Access},
         parts::Incoming,
+        removal_policies::RemovalPolicies,
     },
 };
 
@@ -43,6 +44,7 @@ pub struct Files {
     pub(super) downloads: Downloads,
     pub(super) allow: AllowList,
     pub(super) freshness: Box<dyn Fn(&Key) -> Freshness + Send + Sync>,
+    pub(super) removal_policies: RemovalPolicies,
     pub(super) cache: Arc<Cache>,
     pub(super) incoming: Incoming,
     /// With `None`, clients wait for the commit of a small file that has arrived at once.
@@ -90,10 +92,17 @@ impl Files {
         Source::is_web(source)
     }
 
-    /// Sets how fresh the file at each path must be. By default, copies are served until an update replaces them.
+    /// Sets how fresh the file at each path must be. By default it expires as its origin says, or after a minute. The results
+    /// of [`Files::keep`] are served until an update replaces them.
     #[must_use]
     pub fn with_freshness(self, freshness: impl Fn(&Key) -> Freshness + Send + Sync + 'static) -> Self {
         Self { freshness: Box::new(freshness), ..self }
+    }
+
+    /// Sets what clients get of each key after the origin has removed or denied it. By default they get the origin's answer.
+    #[must_use]
+    pub fn with_removal_policy(self, policy: impl Fn(&Key) -> RemovalPolicy + Send + Sync + 'static) -> Self {
+        Self { removal_policies: RemovalPolicies::new(policy), ..self }
     }
 
     /// Caches the results of `origin`, such as a slow function or a service call, in the directory `data`, which only
@@ -173,13 +182,15 @@ impl Files {
             except.push(path.canonicalize().map_err(|error| FilesError::Data { path: path.clone(), error })?);
         }
         let source = source(&config, &except)?;
+        let freshness = if source.has_metadata() { Freshness::ByHeaders } else { Freshness::Any };
         Ok(Self {
             source,
             key_depth: config.key_depth,
             blocks: BlockConfig::default(),
             downloads: Downloads::default(),
             allow: config.allow,
-            freshness: Box::new(|_| Freshness::Any),
+            freshness: Box::new(move |_| freshness),
+            removal_policies: RemovalPolicies::default(),
             cache: Arc::new(cache),
             incoming: Incoming::default(),
             commit_wait: None,

@@ -98,6 +98,11 @@ impl Files {
                 }
             }),
         };
+        let is_unchanged = match is_unchanged {
+            // A file may have become a folder, or the reverse.
+            Err(UpdateError::NotFound) if self.is_prefix(key) => self.probe_source(key).await.map(|()| false),
+            result => result,
+        };
         let is_unchanged = is_unchanged.map_err(|error| self.resolve(error, true))?;
         Ok(if is_unchanged { Validation::Unchanged(manifest.data) } else { Validation::Changed(None) })
     }

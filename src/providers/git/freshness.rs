@@ -1,6 +1,10 @@
 //! The maximum age of each request. Only those that read references have one; objects are named by their hash. Pure.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use http::{Method, request::Parts};
 
@@ -13,19 +17,20 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{CHECKED, Freshness, StalePolicy, VALIDATION, expiry::stated_max_age, header_names::MAX_AGE},
+    provider::{
+        CHECKED, Freshness, StalePolicy, VALIDATION,
+        expiry::stated_max_age,
+        header_names::{ACCEPTS_STALE, MAX_AGE},
+    },
 };
-
-/// Long enough for the rotation of a token.
-const DENIAL_GRACE: Duration = Duration::from_secs(15 * 60);
 
 /// The operator's settings for reference listings.
 #[derive(Debug, Default)]
 pub(super) struct FreshnessPolicy {
     /// By key prefix. Zero for keys that match none.
     pub(super) max_ages: BTreeMap<String, Duration>,
-    pub(super) stale: Option<StalePolicy>,
-    pub(super) denial_grace: Option<Duration>,
+    /// Whether all clients accept a stale listing. It can change while the node runs.
+    pub(super) serves_stale: AtomicBool,
 }
 
 impl FreshnessPolicy {
@@ -34,7 +39,7 @@ impl FreshnessPolicy {
         // A fetch that is too long to keep cannot be repeated after a miss, so the mirror has to be current for it.
         let is_checked_fetch = is_command && (body.is_empty() || checked_scope(request, body).is_some());
         if is_checked_fetch || is_listing(request, body) {
-            return self.of_references(key);
+            return Freshness::MaxAge(self.max_age(key), self.stale_policy(request));
         }
         // An entry node that reaches no holder directly leaves it to this one to check a fetch that may deepen too little.
         match request.headers.get(MAX_AGE).and_then(stated_max_age) {
@@ -43,13 +48,18 @@ impl FreshnessPolicy {
         }
     }
 
-    pub(super) fn of_references(&self, key: &Key) -> Freshness {
-        Freshness::MaxAge(self.max_age(key), self.stale.unwrap_or_default())
+    /// Returns the freshness of a route that reads references. Its client can see in a header that it is stale.
+    pub(super) fn of_route(&self, key: &Key) -> Freshness {
+        Freshness::MaxAge(self.max_age(key), StalePolicy::Serve)
     }
 
-    pub(super) fn denial_grace(&self) -> Duration {
-        let default = if self.stale == Some(StalePolicy::Serve) { Duration::MAX } else { DENIAL_GRACE };
-        self.denial_grace.unwrap_or(default)
+    /// git cannot show that a listing is stale, and a clone's request looks like that of a pull, which would drop pushed commits.
+    /// git uses a bundle only for its objects.
+    fn stale_policy(&self, request: &Parts) -> StalePolicy {
+        let is_accepted = self.serves_stale.load(Ordering::Relaxed)
+            || request.headers.contains_key(ACCEPTS_STALE)
+            || path::classify(&request.method, request.uri.path(), request.uri.query()) == GitRequest::Bundle;
+        if is_accepted { StalePolicy::Serve } else { StalePolicy::Refuse }
     }
 
     pub(super) fn max_age(&self, key: &Key) -> Duration {
@@ -90,16 +100,10 @@ mod tests {
     use crate::providers::testing::key;
 
     #[test]
-    fn only_an_explicit_policy_serves_a_denied_repository_without_end() {
-        let grace = |stale| FreshnessPolicy { stale, ..FreshnessPolicy::default() }.denial_grace();
-        assert_eq!([grace(None), grace(Some(StalePolicy::Serve))], [Duration::from_secs(900), Duration::MAX]);
-    }
-
-    #[test]
     fn only_listings_have_a_maximum_age_and_the_longest_prefix_sets_it() {
         let max_ages =
             [("a/", 9), ("a/b", 3)].map(|(prefix, age)| (prefix.to_owned(), Duration::from_secs(age))).into();
-        let policy = FreshnessPolicy { max_ages, stale: Some(StalePolicy::Refuse), denial_grace: None };
+        let policy = FreshnessPolicy { max_ages, ..FreshnessPolicy::default() };
         for (name, version, body, expected) in [
             ("x", 0, None, Some(0)),
             ("a/c", 1, None, Some(9)),

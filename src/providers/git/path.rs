@@ -9,7 +9,13 @@ use super::{
     lfs::pointer::{OBJECTS, Pointer},
     origin::templates::Origins,
 };
-use crate::key::{Key, KeyError};
+use crate::{
+    key::{Key, KeyError},
+    provider::{
+        STALE_PREFIX,
+        header_names::{ACCEPTS_STALE, BY_PREFIX},
+    },
+};
 
 /// The fixed endpoints below a repository.
 const TAILS: [&str; 6] =
@@ -176,12 +182,13 @@ pub(super) fn lfs_url(repository: &str, endpoint: &str) -> String {
     format!("{}.git{LFS}{endpoint}", repository.strip_suffix(".git").unwrap_or(repository))
 }
 
-/// Returns the scheme and host by which the client reached the cluster.
+/// Returns the URL by which the client reached the cluster: its scheme, its host, and the prefix for stale listings if it has that.
 pub(super) fn node_url(request: &Parts) -> Option<String> {
     // With several proxies, the first value is the client's.
     let header = |name: &str| request.headers.get(name)?.to_str().ok()?.split(',').next().map(str::trim);
     let scheme = header("x-forwarded-proto").filter(|scheme| *scheme == "https").unwrap_or("http");
-    Some(format!("{scheme}://{}", header("x-forwarded-host").or_else(|| header("host"))?))
+    let prefix = if request.headers.get(ACCEPTS_STALE) == Some(&BY_PREFIX) { STALE_PREFIX } else { "" };
+    Some(format!("{scheme}://{}{prefix}", header("x-forwarded-host").or_else(|| header("host"))?))
 }
 
 #[cfg(test)]

@@ -28,15 +28,15 @@ use super::{
     push::{PushPolicy, Write},
     repository::{Repository, refusal},
     resource::{Caller, Resource},
-    serve::{early, stale},
+    serve::early,
     setup::Git,
 };
 use crate::{
     key::{Key, KeyError},
     provider::{
         Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PassThrough,
-        PendingResponse, Provider, ProviderError, REVOKED, Scoped, ScrubThrottle, ServeError, UpdateContext,
-        UpdateError, VALIDATION, Validation, tier::Relocate,
+        PendingResponse, Provider, ProviderError, RemovalPolicy, Scoped, ScrubThrottle, ServeError, UpdateContext,
+        UpdateError, Validation, tier::Relocate,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };
@@ -183,10 +183,14 @@ impl Provider for Git {
 
     fn freshness(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Freshness {
         match self.browser.route(request) {
-            Some(Ok(route)) if !route.is_immutable() => self.freshness.of_references(key),
+            Some(Ok(route)) if !route.is_immutable() => self.freshness.of_route(key),
             Some(_) => Freshness::Any,
             None => self.freshness.of(key, request, body),
         }
+    }
+
+    fn removal_policy(&self, key: &Key) -> RemovalPolicy {
+        self.removal_policies.of(key)
     }
 
     async fn validate(&self, key: &Key) -> Result<Validation, UpdateError> {
@@ -229,9 +233,6 @@ impl Provider for Git {
         let (head, body) = request.into_parts();
         if head.extensions.get::<PassThrough>().is_some() && Pointer::of(key).is_none() {
             return Box::pin(self.pass_through(key, head, body)).await;
-        }
-        if head.headers.get(VALIDATION).is_some_and(|state| state == REVOKED) {
-            return Ok(stale::refuse_revoked(key, &head));
         }
         match self.browser.route(&head) {
             Some(Ok(route)) => {

@@ -177,8 +177,8 @@ impl Scoped for Git {
         self.origin.hidden_cause(key).map(str::to_owned)
     }
 
-    fn denial_grace(&self) -> Duration {
-        self.freshness.denial_grace()
+    fn explain_refusal(&self, request: &Parts, reason: &str, age: Option<Duration>) -> String {
+        stale::explain_refusal(request, reason, age)
     }
 
     fn warn_stale(&self, response: Response<Body>, reason: &str) -> Response<Body> {

@@ -34,8 +34,8 @@ use super::{
 use crate::{
     fs::{Durable, FileSystem, Os},
     key::Key,
-    provider::StalePolicy,
-    providers::{UpstreamUrls, key_store::KeyStore, origin::identity},
+    provider::{RemovalPolicy, StalePolicy},
+    providers::{UpstreamUrls, key_store::KeyStore, origin::identity, removal_policies::RemovalPolicies},
     util::ttl_map::TtlMap,
 };
 
@@ -68,6 +68,7 @@ pub struct Git {
     pub(super) exports: Arc<Backend>,
     pub(super) browser: Browser,
     pub(super) freshness: FreshnessPolicy,
+    pub(super) removal_policies: RemovalPolicies,
     pub(super) lfs: LfsObjects,
     pub(super) push: PushPolicy,
     pub(super) relays: Relays,
@@ -161,7 +162,7 @@ impl Git {
             maintenance: Maintenance::new(stop.clone()),
             snapshots: Snapshots::default(),
         };
-        let (freshness, push, relays) = Default::default();
+        let (freshness, removal_policies, push, relays) = Default::default();
         let browser = Browser::new(&mirrors, backend.queue.clone());
         let origin_settings = origin_settings(&config.template, &config.origins);
         Ok(Self {
@@ -173,6 +174,7 @@ impl Git {
             exports,
             browser,
             freshness,
+            removal_policies,
             lfs,
             push,
             relays,
@@ -216,20 +218,29 @@ impl Git {
         self
     }
 
-    /// Sets what a client gets if a listing cannot be validated. By default it gets the mirror's references, except after the
-    /// [grace period](Self::with_denial_grace) for rejected credentials. An explicit [`StalePolicy::Serve`] has no such exception.
+    /// Sets what a client gets if a listing cannot be validated. By default it gets an error, unless its URL has the gateway's prefix
+    /// `/-/stale/`: with a stale listing, `git pull --rebase` drops the commits that its user has pushed since.
     #[must_use]
-    pub fn with_stale_policy(mut self, stale: StalePolicy) -> Self {
-        self.freshness.stale = Some(stale);
+    pub fn with_stale_policy(self, stale: StalePolicy) -> Self {
+        self.set_stale_policy(stale);
         self
     }
 
-    /// Sets how long listings are served as stale while the origin denies the credentials of all holders. After that they fail.
-    /// The default is 15 minutes.
+    /// Like [`Git::with_stale_policy`], for a provider that is in use.
+    pub fn set_stale_policy(&self, stale: StalePolicy) {
+        self.freshness.serves_stale.store(stale == StalePolicy::Serve, Ordering::Relaxed);
+    }
+
+    /// Sets what clients get of each repository after the origin has removed or denied it. By default they get the origin's answer.
     #[must_use]
-    pub fn with_denial_grace(mut self, grace: Duration) -> Self {
-        self.freshness.denial_grace = Some(grace);
-        self
+    pub fn with_removal_policy(self, policy: impl Fn(&Key) -> RemovalPolicy + Send + Sync + 'static) -> Self {
+        Self { removal_policies: RemovalPolicies::new(policy), ..self }
+    }
+
+    /// Sets [`RemovalPolicy::Refuse`] with this grace period for all repositories. The default is 15 minutes.
+    #[must_use]
+    pub fn with_denial_grace(self, grace: Duration) -> Self {
+        self.with_removal_policy(move |_| RemovalPolicy::Refuse { grace })
     }
 
     /// Sets whether a requested object that no advertised reference reaches is fetched from the origin by id. On by default.

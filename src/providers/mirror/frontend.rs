@@ -21,7 +21,7 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        Answer, Body, CacheOutcome, Cluster, Frontend, KeyFacts, MountError, ServedBy, VALIDATION,
+        Answer, Body, CacheOutcome, Cluster, Frontend, KeyFacts, MountError, REVOKED, ServedBy, VALIDATION,
         deny::{DenyList, RefusalReason, Rule, Spellings},
         expiry::Lifetime,
         header_names::{AGE_MS, EARLIER},
@@ -138,6 +138,9 @@ impl MirrorFrontend {
         }
         if matches!(error, RouteError::Denied { .. } | RouteError::Offline { .. }) {
             response.extensions_mut().insert(RefusalReason(error.to_string()));
+        }
+        if matches!(error, RouteError::Revoked { .. }) {
+            response.headers_mut().insert(VALIDATION, HeaderValue::from_static(REVOKED));
         }
         response.extensions_mut().insert(FailureCause::of(&error));
         if let RouteError::Failed { retry_after, .. } = error {

@@ -19,19 +19,18 @@ use super::{
     gate::Gate,
     outage::generations,
     registries::Registries,
-    removal::Removals,
-    replaced,
+    removal, replaced,
     rules::Lifetime,
 };
 use crate::{
     fs::{Durable, FileSystem, Os},
     key::{Key, KeyError},
     provider::{
-        Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RequestPlan, ServeError,
-        StalePolicy, UpdateContext, UpdateError, Validation, content,
+        Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RemovalPolicy, RequestPlan,
+        ServeError, StalePolicy, UpdateContext, UpdateError, Validation, content,
         deny::is_from_tier,
         empty,
-        expiry::{HEURISTIC_MIN, stated_max_age},
+        expiry::{DEFAULT_LIFETIME, stated_max_age},
         header_names::{DOCUMENT, MAX_AGE, MOVED_TO, REMOVED},
         tier::OriginCall,
     },
@@ -57,7 +56,6 @@ pub struct Mirror {
     engine: Arc<Engine>,
     files: Files,
     mount: Mount,
-    removals: Removals,
     min_age: Duration,
 }
 
@@ -93,13 +91,7 @@ impl Mirror {
         // The engine applies the allow list, by package.
         let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
         let files = Files::through(storage, engine.site.client.http.clone(), engine.clone(), disk)?;
-        Ok(Self {
-            mount: Mount(Arc::new(frontend)),
-            engine,
-            files,
-            removals: Removals::default(),
-            min_age: config.min_age,
-        })
+        Ok(Self { mount: Mount(Arc::new(frontend)), engine, files, min_age: config.min_age })
     }
 
     /// Applies the builder methods of [`Files`] to the mirror's cache.
@@ -140,7 +132,8 @@ impl Mirror {
         let before = artifacts().await.unwrap_or_default();
         match files.update(key, context.clone()).await {
             Err(UpdateError::NotFound) => {
-                self.removals.confirm(engine, files, key).await?;
+                removal::confirm(engine, files, key).await?;
+                let _ = context.stored_deletion.set(());
                 return Box::pin(files.mark_removed(key, &site.fingerprint, None, &context)).await;
             }
             Err(UpdateError::Refused(reason)) if self.hides(key, &reason).await => {
@@ -228,9 +221,23 @@ impl Provider for Mirror {
         self.engine.site.name().to_owned()
     }
 
-    /// A mirror without a name serves plain files, which outlive their deletion at the origin.
+    /// A mirror without a name serves plain files, whose last copies go only if the origin is known to have or to have deleted them.
     fn is_disposable(&self, key: &Key) -> bool {
         !self.engine.site.prefix.is_empty() && !self.engine.keeps_deleted(&self.file_of(key))
+    }
+
+    /// The artifacts of packages stay available, so that lock files keep working.
+    fn removal_policy(&self, key: &Key) -> RemovalPolicy {
+        let engine = &self.engine;
+        if engine.keeps_deleted(key) {
+            RemovalPolicy::Keep
+        } else if engine.kind == MirrorKind::Files {
+            RemovalPolicy::default()
+        } else if engine.is_mutable(key) {
+            RemovalPolicy::RefuseDenied
+        } else {
+            RemovalPolicy::Keep
+        }
     }
 
     fn origin_settings(&self) -> BTreeMap<String, String> {
@@ -277,7 +284,7 @@ impl Provider for Mirror {
             None => match self.engine.lifetime(key) {
                 Lifetime::Forever => None,
                 Lifetime::Fixed(max_age) | Lifetime::AtMost(max_age) => Some(max_age),
-                Lifetime::Origin => Some(HEURISTIC_MIN),
+                Lifetime::Origin => Some(DEFAULT_LIFETIME),
             },
         };
         // A frontend applies the policy itself, because it also reads indexes for immutable content.
@@ -294,7 +301,7 @@ impl Provider for Mirror {
                 .await
                 .map_or(Validation::Changed(None), Validation::Unchanged)),
             Err(UpdateError::NotFound) => {
-                self.removals.confirm(&self.engine, &self.files, key).await.map(|()| Validation::Changed(None))
+                removal::confirm(&self.engine, &self.files, key).await.map(|()| Validation::Changed(None))
             }
             result => result,
         }

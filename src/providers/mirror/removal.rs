@@ -6,11 +6,8 @@
 //! **A removal is a version of the index**, so no flood of absences can bring a package back. A 304 with new headers is
 //! a version too. Both wait until all members understand them.
 
-use std::time::Duration;
-
 use futures::{StreamExt, stream};
 use http::{HeaderName, Method};
-use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     engine::Engine,
@@ -29,50 +26,24 @@ use crate::{
     route_error::RouteError,
 };
 
-/// How long a survey also decides for the other keys of its package or, after a mass loss, for all keys.
-const SURVEY_TTL: Duration = Duration::from_secs(10);
 const CONCURRENT_CHECKS: usize = 8;
 
-/// Decides on a holder whether a 404 is a removal. One survey runs at a time.
-#[derive(Default)]
-pub(super) struct Removals(Mutex<Option<Survey>>);
-
-struct Survey {
-    began: Instant,
-    family: String,
-    has_vanished: bool,
-}
-
-impl Removals {
-    /// Succeeds if `key`, which its origin lacks, has to be marked as removed.
-    pub(super) async fn confirm(&self, engine: &Engine, files: &Files, key: &Key) -> Result<(), UpdateError> {
-        let site = &engine.site;
-        let noticed = Instant::now();
-        let cluster =
-            site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports(Feature::Revisions));
-        let cluster = cluster.ok_or(UpdateError::NotFound)?;
-        if files.removal(key).await.is_none_or(|mark| mark.is_some_and(|origin| site.is_in_use(&origin))) {
-            return Err(UpdateError::NotFound);
-        }
-        let family = engine.family(key);
-        let mut last = self.0.lock().await;
-        let applies = |survey: &Survey| {
-            survey.began > noticed
-                || survey.began.elapsed() < SURVEY_TTL && (survey.has_vanished || survey.family == family)
-        };
-        if !last.as_ref().is_some_and(applies) {
-            let began = Instant::now();
-            *last = Some(Survey { began, family: family.to_owned(), has_vanished: cluster.has_vanished(key).await });
-        }
-        if last.as_ref().is_some_and(|survey| survey.has_vanished) {
-            cluster.report(key, Report::Deleted);
-            return Err(UpdateError::Unavailable(format!(
-                "{} lacks most of the held names, so their copies are served",
-                site.origin()
-            )));
-        }
-        Ok(())
+/// Succeeds if `key`, which its origin lacks, has to be marked as removed.
+pub(super) async fn confirm(engine: &Engine, files: &Files, key: &Key) -> Result<(), UpdateError> {
+    let site = &engine.site;
+    let cluster = site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports(Feature::Revisions));
+    let cluster = cluster.ok_or(UpdateError::NotFound)?;
+    if files.removal(key).await.is_none_or(|mark| mark.is_some_and(|origin| site.is_in_use(&origin))) {
+        return Err(UpdateError::NotFound);
     }
+    if cluster.has_vanished(key).await {
+        cluster.report(key, Report::Vanished);
+        let origin = site.origin();
+        return Err(UpdateError::Unavailable(format!(
+            "{origin} lacks most of the held names, so their copies are served"
+        )));
+    }
+    Ok(())
 }
 
 impl Exchange<'_> {

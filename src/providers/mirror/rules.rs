@@ -9,7 +9,7 @@ use super::escape::{normalize_query, unescape};
 pub(super) use crate::provider::expiry::Lifetime;
 use crate::{
     key::Key,
-    provider::{Freshness, StalePolicy},
+    provider::{Freshness, RemovalPolicy},
 };
 
 const DIRECTIVES: &str = "immutable, max-age=TIME, ignore-query=NAME, include-query=NAME, forward-header=NAME, \
@@ -52,7 +52,7 @@ const RESERVED_HEADERS: [&str; 23] = [
 /// | `forward-header=NAME` | sends this request header to the origin, and caches each value separately |
 /// | `keep-header=NAME` | stores and returns this response header |
 /// | `accept=TYPE` | caches a separate variant for clients that ask for this media type |
-/// | `deleted=keep` | serves an index that its origin has removed, and evicts no last copy that the origin lacks |
+/// | `deleted=keep` | serves what its origin has removed or keeps denying, and evicts no last copy that the origin lacks |
 ///
 /// ```
 /// use datad_gossip::providers::mirror::CacheRule;
@@ -84,9 +84,18 @@ impl CacheRule {
     #[must_use]
     pub fn freshness(rules: &[Self], key: &Key) -> Freshness {
         match lifetime(rules, key.as_str()) {
-            Some(Lifetime::Fixed(max_age)) => Freshness::MaxAge(max_age, StalePolicy::Serve),
-            _ => Freshness::Any,
+            Some(Lifetime::Fixed(max_age)) => Freshness::Expires(max_age),
+            Some(Lifetime::Forever) => Freshness::Any,
+            Some(Lifetime::AtMost(_) | Lifetime::Origin) | None => Freshness::ByHeaders,
         }
+    }
+
+    /// Returns the policy that `rules` set for `key`; see [`Files::with_removal_policy`](crate::providers::Files::with_removal_policy).
+    /// `docs/*` also covers the key `docs`, which is a folder if there is a key depth.
+    #[must_use]
+    pub fn removal_policy(rules: &[Self], key: &Key) -> RemovalPolicy {
+        let keeps = |name: &str| matching(rules, name).any(|rule| rule.keeps_deleted);
+        if keeps(key.as_str()) || keeps(&format!("{key}/")) { RemovalPolicy::Keep } else { RemovalPolicy::default() }
     }
 
     fn add(&mut self, directive: &str) -> Result<(), String> {

@@ -11,12 +11,12 @@ use super::{
     config::{MirrorConfig, MirrorError, MirrorKind},
     exchange::Reply,
     outage::driver::staleness,
-    rules::{CacheRule, lifetime},
+    rules::CacheRule,
     stale::refusal,
 };
 use crate::{
     key::Key,
-    provider::{Body, Cluster, Freshness, Frontend, Mount, StalePolicy},
+    provider::{Body, Cluster, Frontend, Mount, StalePolicy},
     providers::{Files, FilesConfig},
 };
 
@@ -38,14 +38,12 @@ pub fn open_store(config: MirrorConfig) -> Result<Files, MirrorError> {
     Ok(files.mounted(Mount(Arc::new(frontend))))
 }
 
-/// Applies the lifetimes of `rules`. Without one, an object of a bucket expires like a web server's file, and other files never do.
+/// Applies the lifetimes and the `deleted=keep` of `rules`. Without a lifetime, a file expires as its origin says, or after a minute.
 #[must_use]
 pub fn expiring(files: Files, rules: Vec<CacheRule>) -> Files {
-    let default = if files.has_bucket_objects() { Freshness::ByHeaders } else { Freshness::Any };
-    files.with_freshness(move |file| match lifetime(&rules, file.as_str()) {
-        Some(_) => CacheRule::freshness(&rules, file),
-        None => default,
-    })
+    let kept = rules.clone();
+    let files = files.with_removal_policy(move |key| CacheRule::removal_policy(&kept, key));
+    files.with_freshness(move |file| CacheRule::freshness(&rules, file))
 }
 
 struct StoreFrontend {

@@ -14,16 +14,17 @@ use crate::{
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{
-        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, REVOKED, Scope, VALIDATION, expiry, header_names::MAX_AGE,
+        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, Scope, VALIDATION, expiry, header_names::MAX_AGE,
         tier::report_age,
     },
     request::{
-        loop_check,
+        absence, loop_check,
         policy::{FromObserver, ServeStale, is_prefetch},
+        removal,
         revalidate::revalidate,
-        scoped_update, stale_warning,
+        scoped_update, stale_refusal, stale_warning,
     },
-    route_error::{Attempt, AttemptError, FailureKind, RouteError},
+    route_error::{FailureKind, RouteError},
     runtime::{
         Shared,
         nested::{Dependents, without_slot},
@@ -33,8 +34,6 @@ use crate::{
 
 /// How often a request validates again because no holder served the validated data.
 const RESTARTS_MAX: u8 = 3;
-/// `Retry-After` of a request that refuses a stale copy.
-const STALE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl Router {
     /// Validates the key if the request needs that, and puts a node with the validated data first among `candidates`.
@@ -44,6 +43,9 @@ impl Router {
         };
         loop_check::check(&self.shared, &self.key, &self.parts, || candidates.clone()).await?;
         self.check_cycle(&mut Dependents::of_task(&self.shared.lookup))?;
+        if removal::refusal(&self.shared, &self.key).is_some() && absence::is_rechecked(&self.shared, &self.key) {
+            absence::next_round(&self.shared, &self.key).await;
+        }
         let asked_at = self.shared.context.uptime();
         let scoped = scoped_update::provider(&self.shared, &self.key).zip(self.body.kept());
         let scope = scoped.map_or_else(Scope::all, |(scoped, body)| scoped.scope_of(&self.parts, body));
@@ -90,12 +92,18 @@ impl Router {
                 self.selection.take_fallback();
                 ValidationState::Fresh
             }
-            Ok(Some((_, Validated::Stale(StaleReason::Revoked)))) if serve_stale != ServeStale::Never => {
-                // Only the provider can word the refusal so that its client shows it.
-                self.parts.headers.insert(VALIDATION, HeaderValue::from_static(REVOKED));
-                ValidationState::Stale(StaleReason::Revoked)
+            Ok(Some((_, Validated::Stale(StaleReason::Revoked)))) => {
+                return Err(RouteError::Revoked { key: self.key.clone() });
             }
-            Ok(Some((node, Validated::Stale(reason)))) => self.allow_stale(&node, reason)?,
+            Ok(Some((node, Validated::Stale(reason)))) => {
+                let tells_age = self.refuses_stale(reason) && self.shared.context.is_repository(&self.key);
+                let age = if tells_age {
+                    Box::pin(stale_refusal::age_at(&self.shared, &self.key, terms.scope, &node)).await
+                } else {
+                    None
+                };
+                self.allow_stale(&node, reason, age)?
+            }
             Ok(Some((_, Validated::UpdateFailed(Ensured::Pending)))) | Err(_) => return Err(self.still_fetching()),
             Ok(Some((node, Validated::UpdateFailed(failure)))) => {
                 let is_deleted = failure == Ensured::NotFound;
@@ -196,7 +204,7 @@ impl Router {
         let headers = response.headers_mut();
         let state = match self.validation {
             ValidationState::Delegated if !headers.contains_key(VALIDATION) => {
-                self.allow_stale(node, StaleReason::Unchecked)?
+                self.allow_stale(node, StaleReason::Unchecked, None)?
             }
             state => state,
         };
@@ -209,12 +217,35 @@ impl Router {
         Ok(headers.get(VALIDATION).is_some_and(|label| label != FRESH))
     }
 
-    fn allow_stale(&self, node: &NodeName, reason: StaleReason) -> Result<ValidationState, RouteError> {
-        if self.shared.context.is_offline || !matches!(self.policy.max_age, Some((_, ServeStale::Never))) {
-            return Ok(ValidationState::Stale(reason));
+    /// Applies the request's policy to a response that comes straight from an upstream tier, which may be stale.
+    pub(super) fn check_passed(&self, response: &Response<Body>) -> Result<(), RouteError> {
+        let Some(label) = response.headers().get(VALIDATION).filter(|label| *label != FRESH) else { return Ok(()) };
+        self.allow_stale(&self.shared.context.name, StaleReason::from_label(label.as_bytes()), None).map(drop)
+    }
+
+    /// Fails unless the request may get the copy of `node`, whose last successful check was `age` ago.
+    fn allow_stale(
+        &self,
+        node: &NodeName,
+        reason: StaleReason,
+        age: Option<Duration>,
+    ) -> Result<ValidationState, RouteError> {
+        let Self { shared, key, parts, .. } = self;
+        if let Some(refusal) = removal::refusal(shared, key) {
+            return Err(removal::error(refusal, key.clone()));
         }
-        let reason = format!("refusing to serve a copy that may be stale: {reason}");
-        Err(self.error(vec![Attempt::new(node.clone(), AttemptError::Later { reason, after: STALE_RETRY_AFTER })]))
+        if self.refuses_stale(reason) {
+            return Err(stale_refusal::error(shared, key, parts, node, reason, age));
+        }
+        Ok(ValidationState::Stale(reason))
+    }
+
+    /// The operator who keeps a removed repository wants it to be cloned.
+    fn refuses_stale(&self, reason: StaleReason) -> bool {
+        let Self { shared, key, .. } = self;
+        matches!(self.policy.max_age, Some((_, ServeStale::Never)))
+            && !shared.context.is_offline
+            && !(shared.context.is_repository(key) && removal::is_kept(shared, key, reason))
     }
 }
 

@@ -15,7 +15,12 @@ use crate::{
     core::router::{Attempts, Requirement, Selection, StaleReason},
     key::{Key, NodeName},
     provider::{AT_LEAST, AtLeast, Body, MissPolicy, heartbeat::Heartbeat},
-    request::{attempt::AttemptResult, policy::RequestPolicy, replay::Replay},
+    request::{
+        attempt::AttemptResult,
+        policy::{RequestPolicy, Target},
+        removal,
+        replay::Replay,
+    },
     route_error::{Attempt, RouteError, retry_after},
     runtime::Shared,
     util::fair_semaphore::Permit,
@@ -115,8 +120,14 @@ impl Router {
                 return Err(RouteError::Request(format!("its body timed out after {:?}", config.request_patience)));
             }
         };
+        let mut policy = policy.with_freshness(provider, &key, &parts, body.kept().map_or(&[], |body| body));
+        if policy.target == Target::Provider
+            && let Some(max_age) = removal::max_age(&shared, &key, &parts)
+        {
+            policy = policy.with_recheck(max_age);
+        }
         Ok(Self {
-            policy: policy.with_freshness(provider, &key, &parts, body.kept().map_or(&[], |body| body)),
+            policy,
             may_delegate: true,
             notify_on_wait: None,
             attempts: Attempts::new(config.attempts, None),

@@ -79,6 +79,7 @@ impl Router {
                 }
                 let passed = pass_through::after(&error, &self.shared, &self.key, self.parts.clone(), &mut self.body);
                 if let Some(response) = Box::pin(passed).await? {
+                    self.check_passed(&response)?;
                     return Ok(response);
                 }
                 let lacks_space = matches!(error.kind(), FailureKind::NoRoom | FailureKind::NodeFull);

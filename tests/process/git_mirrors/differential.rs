@@ -77,7 +77,8 @@ impl Run {
             print!("{step}: ");
             match self.rng.random_range(0..200) {
                 0..80 => self.history.change(&mut self.rng).await,
-                80..191 => self.compare_command().await,
+                80..170 => self.compare_command(url).await,
+                170..191 => self.compare_command(stale_url).await,
                 191..195 => self.kill_or_restart().await,
                 195..197 => self.forget().await,
                 197..199 => self.outage_after_catching_up().await,
@@ -90,10 +91,14 @@ impl Run {
     }
 
     fn random_url(&mut self) -> String {
+        self.random_url_by(url)
+    }
+
+    fn random_url_by(&mut self, url: fn(&Serve) -> String) -> String {
         url(Vec::from_iter(self.tiers.last().unwrap().running()).choose(&mut self.rng).unwrap())
     }
 
-    async fn compare_command(&mut self) {
+    async fn compare_command(&mut self, url: fn(&Serve) -> String) {
         let is_new = self.workspaces.is_empty() || self.rng.random_ratio(1, 3);
         let (mut workspace, command) = if is_new {
             Workspace::draw(&self.history, &mut self.rng).await
@@ -102,7 +107,7 @@ impl Run {
             let command = workspace.draw_fetch(&self.history, &mut self.rng);
             (workspace, command)
         };
-        let url = self.random_url();
+        let url = self.random_url_by(url);
         println!("git {} at {url}", command.join(" "));
         self.compared += 1;
         match workspace.run(&command, &self.history, &url).await {
@@ -165,17 +170,20 @@ impl Run {
         self.history.forget_unreachable().await;
         self.upstream.set_down(true);
         for _ in 0..5 {
-            self.compare_command().await;
+            self.compare_command(stale_url).await;
         }
         self.end_outage().await;
     }
 
-    /// A clone may then fail or be stale, but it says so, and has nothing that the origin never had.
+    /// A listing then fails. With the prefix, a clone may fail or be stale, but it says so, and has nothing that the origin never had.
     async fn sudden_outage(&mut self) {
         println!("a sudden outage");
         self.upstream.set_down(true);
+        if let Ok(listed) = ls_remote(&self.random_url(), 2).await {
+            self.differences.push(format!("a stale listing that nobody asked for: {listed}"));
+        }
         let folder = tempfile::tempdir().unwrap();
-        match git(folder.path(), ["clone", "--bare", &self.random_url(), "."]).await {
+        match git(folder.path(), ["clone", "--bare", &self.random_url_by(stale_url), "."]).await {
             Ok(_) => {
                 let references = workspace::references(folder.path()).await;
                 let invented = references.lines().filter(|line| !self.history.has_had(line));

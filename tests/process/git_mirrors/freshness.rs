@@ -130,7 +130,7 @@ async fn a_maximum_age_saves_checks_unless_the_client_demands_one() {
 
 #[tokio::test]
 async fn during_an_outage_listings_are_marked_stale_or_refused() {
-    let (serving, refusing) = tokio::join!(Mirrored::start(3, ""), Mirrored::start(3, "git_stale = 'refuse'"));
+    let (serving, refusing) = tokio::join!(Mirrored::start(3, "git_stale = 'serve'"), Mirrored::start(3, ""));
     serving.upstream.set_down(true);
     refusing.upstream.set_down(true);
     for node in &serving.cluster.nodes {

@@ -109,6 +109,11 @@ fn url(node: &Serve) -> String {
     format!("http://127.0.0.1:{}/{REPO}", node.http)
 }
 
+/// Returns the URL of a client that accepts stale listings.
+fn stale_url(node: &Serve) -> String {
+    format!("http://127.0.0.1:{}/-/stale/{REPO}", node.http)
+}
+
 async fn clone(node: &Serve, options: &[&str]) -> Checkout {
     Checkout::clone(node.http, &format!("/{REPO}"), options).await.unwrap()
 }
@@ -117,9 +122,9 @@ async fn ls_remote(url: &str, protocol: u8) -> Result<String, String> {
     git(Path::new("/"), ["-c", &format!("protocol.version={protocol}"), "ls-remote", "--symref", url]).await
 }
 
-/// Requests a listing in protocol version 0.
+/// Requests a listing in protocol version 0, and accepts a stale one.
 async fn listing(node: &Serve, key: &str) -> Answer {
-    get(node.http, &format!("/{key}/info/refs?service=git-upload-pack")).await.unwrap()
+    get(node.http, &format!("/-/stale/{key}/info/refs?service=git-upload-pack")).await.unwrap()
 }
 
 /// Returns `length` incompressible bytes.

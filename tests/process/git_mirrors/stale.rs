@@ -57,7 +57,7 @@ async fn a_pack_has_a_warning_only_while_checks_fail() {
     for is_down in [false, true, false] {
         lab.upstream.set_down(is_down);
         for (node, protocol) in lab.cluster.nodes.iter().flat_map(|node| [(node, 0), (node, 2)]) {
-            let output = clone_output(&url(node), protocol).await;
+            let output = clone_output(&stale_url(node), protocol).await;
             assert_eq!(
                 output.matches("remote: warning: this mirror may be stale").count(),
                 usize::from(is_down),
@@ -68,21 +68,104 @@ async fn a_pack_has_a_warning_only_while_checks_fail() {
 }
 
 #[tokio::test]
-async fn a_clone_of_a_deleted_repository_has_the_warning() {
+async fn a_pull_in_an_outage_fails_and_keeps_the_pushed_commit() {
     let lab = Mirrored::start(3, "").await;
     lab.cluster.until_converged().await;
-    std::fs::remove_dir_all(lab.upstream.bare(REPO)).unwrap();
-    for (node, protocol) in lab.cluster.nodes.iter().zip([2, 0, 2]) {
-        let output = clone_output(&url(node), protocol).await;
-        assert!(output.contains("may be stale") && output.contains("the origin has deleted it"), "{output}");
+    let head = lab.upstream.head(REPO).await;
+    let developer = clone(&lab.cluster.nodes[0], &[]).await;
+    developer.git(&["config", "remote.origin.pushurl", lab.upstream.bare(REPO).to_str().unwrap()]).await.unwrap();
+    developer.git(&["commit", "--allow-empty", "--message", "pushed"]).await.unwrap();
+    developer.git(&["push"]).await.unwrap();
+    lab.upstream.set_down(true);
+    for (node, protocol) in lab.cluster.nodes.iter().zip(["2", "0", "2"]) {
+        developer.git(&["remote", "set-url", "origin", &url(node)]).await.unwrap();
+        developer.git(&["config", "protocol.version", protocol]).await.unwrap();
+        let error = developer.git(&["pull", "--rebase"]).await.unwrap_err();
+        for part in
+            ["the origin is unavailable", "was last current", &stale_url(node).replace(REPO, ""), "--git-stale serve"]
+        {
+            assert!(error.contains(part), "{error}");
+        }
+        assert_eq!(developer.git(&["log", "-1", "--format=%s"]).await.unwrap(), "pushed");
+
+        relay::job(node, 2, &head).await.unwrap();
+        let file = get(node.http, &format!("/{REPO}/-/raw/main/file")).await.unwrap();
+        assert_eq!((file.text().as_str(), file.header("x-datad-validation")), ("first", "unavailable"));
     }
+}
+
+#[tokio::test]
+async fn submodules_lfs_and_pushes_work_through_the_prefix_and_it_grants_no_right() {
+    let upstream = Upstream::start().await;
+    for key in [REPO, "org/library", "secret/repo"] {
+        upstream.create(key, &[("file", b"first")]).await;
+    }
+    upstream.commit_large("org/library", &[("large.bin", b"large")]).await;
+    let folder = tempfile::tempdir().unwrap();
+    let run = async |args: &[&str]| git(folder.path(), args).await;
+    run(&["clone", upstream.bare(REPO).to_str().unwrap(), "."]).await.unwrap();
+    std::fs::write(
+        folder.path().join(".gitmodules"),
+        "[submodule \"library\"]\npath = library\nurl = ../library.git\n",
+    )
+    .unwrap();
+    let link = format!("160000,{},library", upstream.head("org/library").await);
+    run(&["update-index", "--add", "--cacheinfo", &link]).await.unwrap();
+    run(&["add", ".gitmodules"]).await.unwrap();
+    run(&["commit", "--message", "a submodule"]).await.unwrap();
+    run(&["push"]).await.unwrap();
+    let rules = folder.path().join("rules");
+    std::fs::write(&rules, "anyone read org/*\nanyone monitor *\n").unwrap();
+    let options = ["--git", &upstream.git_template(), "--auth", "tokens", "--rules", rules.to_str().unwrap()];
+    let cluster = Cluster::start(1, QUICK, &options).await;
+    let node = &cluster.nodes[0];
+    let prefix = stale_url(node).replace(REPO, "");
+
+    for is_down in [false, true] {
+        upstream.set_down(is_down);
+        let job = tempfile::tempdir().unwrap();
+        let settings = format!(
+            "[url \"{prefix}\"]\ninsteadOf = https://forge.example/\n[filter \"lfs\"]\nprocess = git-lfs filter-process\nrequired = true\n"
+        );
+        std::fs::write(job.path().join(".gitconfig"), settings).unwrap();
+        git(job.path(), ["clone", "--recurse-submodules", "https://forge.example/org/repo.git"]).await.unwrap();
+        assert_eq!(std::fs::read_to_string(job.path().join("repo/library/large.bin")).unwrap(), "large");
+        eventually("no fetch is pending", || async { pending_fetches(node).await == Some(0) }).await;
+    }
+    let push = get(node.http, &format!("/-/stale/{REPO}/info/refs?service=git-receive-pack")).await.unwrap();
+    assert!(push.header("location").starts_with(&upstream.git_template().replace("{key}", REPO)), "{push:?}");
+    assert_eq!(listing(node, "secret/repo").await.status, 401);
+    assert_eq!(get(node.http, "/-/stale/-/status").await.unwrap().status, 400);
+}
+
+#[tokio::test]
+async fn the_tier_that_faces_the_client_decides_and_its_policy_is_reloadable() {
+    let lab = Mirrored::start(1, "").await;
+    let lower = Cluster::start(1, QUICK, &["--git", &url(&lab.cluster.nodes[0]).replace(REPO, "{key}")]).await;
+    let node = &lower.nodes[0];
+    let set_policy = async |cluster: &Cluster, policy: &str| {
+        std::fs::write(cluster.folder().join("config.toml"), format!("git_stale = '{policy}'\n{QUICK}")).unwrap();
+        cluster.nodes[0].signal(rustix::process::Signal::HUP);
+        let is_applied = async || ls_remote(&url(&cluster.nodes[0]), 2).await.is_ok() == (policy == "serve");
+        eventually("the policy applies", is_applied).await;
+    };
+    lab.upstream.set_down(true);
+    // The first request finds no mirror at the lower tier.
+    for protocol in [2, 0, 2] {
+        assert!(ls_remote(&url(node), protocol).await.unwrap_err().contains("--git-stale serve"));
+    }
+    assert!(clone_output(&stale_url(node), 2).await.contains("may be stale"));
+    set_policy(&lower, "serve").await;
+    set_policy(&lower, "refuse").await;
+    set_policy(&lab.cluster, "serve").await;
+    assert!(ls_remote(&url(node), 2).await.is_err());
 }
 
 #[tokio::test]
 async fn git_prints_why_a_request_has_failed_and_a_lower_tier_gets_the_status() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("access.log");
-    let lab = Mirrored::start(1, &format!("access_log = {log:?}")).await;
+    let lab = Mirrored::start(1, &format!("access_log = {log:?}\ngit_stale = 'serve'")).await;
     let node = &lab.cluster.nodes[0];
     let lower = Cluster::start(1, QUICK, &["--git", &url(node).replace(REPO, "{key}")]).await;
     lower.nodes[0].ask(&["update", REPO, "--wait"]).await.unwrap();

@@ -160,8 +160,20 @@ fn metadata_of(path: &Path) -> io::Result<Metadata> {
         return Err(io::ErrorKind::NotFound.into());
     }
     let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let validator = format!("{}-{}", modified.as_nanos(), metadata.len());
+    let validator = format!("{}-{}{}", modified.as_nanos(), metadata.len(), change_time(&metadata));
     Ok(Metadata { size: Some(metadata.len()), modified: modified.as_secs(), validator })
+}
+
+/// Formats the time that no program can set. `cp -p`, `rsync -t` and reproducible builds replace files without a new modification time.
+#[cfg(unix)]
+fn change_time(metadata: &fs::Metadata) -> String {
+    use std::os::unix::fs::MetadataExt;
+    format!("-{}.{}", metadata.ctime(), metadata.ctime_nsec())
+}
+
+#[cfg(not(unix))]
+fn change_time(_metadata: &fs::Metadata) -> String {
+    String::new()
 }
 
 fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -1,31 +1,34 @@
 //! Tells git's user about a mirror that cannot be checked. git shows neither headers nor the body of a failed POST.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
-use http::{Method, Response, StatusCode, header, request::Parts};
+use http::{Response, header, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use humantime::format_duration;
 
 use crate::{
-    key::Key,
-    provider::{Body, BodyError, body, full},
-    providers::{
-        git::protocol::packets::{self, Channel, LENGTH_BYTES},
-        parts::plain,
+    provider::{Body, BodyError, STALE_PREFIX, body},
+    providers::git::{
+        path::node_url,
+        protocol::packets::{self, Channel, LENGTH_BYTES},
     },
 };
 
-/// Refuses to read the references of `key`, because the origin keeps denying the credentials.
-pub(crate) fn refuse_revoked(key: &Key, request: &Parts) -> Response<Body> {
-    let text = format!(
-        "the origin keeps rejecting this cache's credentials for {key}, so its mirror may be outdated; \
-         the operator has to renew them\n"
-    );
-    if request.method == Method::POST {
-        packets::result(full(packets::packet(format!("ERR {text}").as_bytes())))
-    } else {
-        plain(StatusCode::BAD_GATEWAY, text)
-    }
+/// Tells the user why there is no listing, and both ways to get one. The last successful check was `age` ago.
+pub(crate) fn explain_refusal(request: &Parts, reason: &str, age: Option<Duration>) -> String {
+    let age = match age {
+        Some(age) => format!("was last current {} ago", format_duration(Duration::from_secs(age.as_secs()))),
+        None => "is of unknown age".to_owned(),
+    };
+    let node = node_url(request).unwrap_or_else(|| "NODE_URL".to_owned());
+    format!(
+        "{reason}, and the mirror {age}. It lists no stale branches, because `git pull --rebase` would drop commits that were pushed \
+         since. To accept them in a throwaway workspace, use {node}{STALE_PREFIX}/ in place of {node}/ in the URL of your insteadOf \
+         line or clone. The operator can accept them for all clients with --git-stale serve"
+    )
 }
 
 /// Adds a warning before the first sideband packet. A response without one keeps its bytes.

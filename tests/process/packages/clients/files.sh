@@ -5,8 +5,8 @@ publish() {
   echo "demo-$1.tar" >>"$ROOT/releases"
 }
 
-# Plain files stay available after their deletion, so this only unlists them.
-remove() { echo withdrawn >"$ROOT/releases"; }
+# The list still names the files, as a lock file would.
+remove() { rm "$ROOT"/demo-*.tar; }
 
 get() { curl --silent --show-error --user "ci:$TOKEN" "$URL/$1" "${@:2}"; }
 

@@ -14,3 +14,6 @@ with_git() {
   git clone --quiet --branch release "$(url_with_login)/team/demo.git"
   cat demo/version
 }
+
+# A clone lists branches, so in an outage it has to accept stale ones.
+with_git_stale() { URL=$URL/-/stale with_git; }
