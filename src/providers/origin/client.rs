@@ -14,6 +14,7 @@ use super::{
     egress::{is_same_host, redirect_refusal},
     error::{host, is_denial},
     progress::PlainHosts,
+    proxy::Proxy,
     transport::{Reach, Transport},
     upstreams::{UpstreamUrls, is_server_failure},
     wrong_content::is_substitute_page,
@@ -201,7 +202,12 @@ impl OriginHttp {
             async move {
                 let invalid = |_| UpdateError::Unavailable(self.refusal("its URL is invalid"));
                 *request.uri_mut() = url.as_str().parse().map_err(invalid)?;
-                self.transport.send(request).await
+                let response = self.transport.send(request).await?;
+                if Proxy::has_refused(&url, response.status(), response.headers()) {
+                    let reason = format!("the proxy refuses requests to {} with {}", host(&url), response.status());
+                    return Err(UpdateError::Unavailable(reason));
+                }
+                Ok(response)
             }
         };
         match self.upstreams.load_full().filter(|nodes| is_origin && nodes.contains(url.as_str())) {

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use http::{HeaderMap, StatusCode, header};
 use ipnet::IpNet;
 use url::{Host, Url};
 
@@ -51,6 +52,31 @@ impl Proxy {
         }
         Ok(url)
     }
+
+    /// Returns whether a response from `url` is the refusal of its proxy, which says nothing about the origin.
+    pub(crate) fn has_refused(url: &Url, status: StatusCode, headers: &HeaderMap) -> bool {
+        // A tunnel that is refused gives no response.
+        let is_forwarding = |proxy: Self| proxy.0.starts_with("http");
+        url.scheme() == "http" && is_own_refusal(status, headers) && Self::of(url).is_some_and(is_forwarding)
+    }
+}
+
+/// Tells a proxy's own 401 or 403 from one that it has forwarded, to which it has to add `Via` (RFC 9110, section 7.6.3). Some
+/// omit that, so a response that names another server, or that asks for credentials, still counts as the origin's.
+fn is_own_refusal(status: StatusCode, headers: &HeaderMap) -> bool {
+    if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+        return false;
+    }
+    let text = |name: &str| Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).to_ascii_lowercase());
+    if headers.contains_key("x-squid-error") || text("proxy-status").is_some_and(|it| it.contains("error=")) {
+        return true;
+    }
+    let is_tier = headers.keys().any(|name| name.as_str().starts_with("x-datad-"));
+    let is_proxy = match text("server") {
+        Some(server) => ["proxy", "squid"].iter().any(|name| server.contains(name)),
+        None => status == StatusCode::FORBIDDEN && !is_tier,
+    };
+    is_proxy && !headers.contains_key(header::VIA)
 }
 
 /// Returns whether an entry of `no_proxy` covers `host`, as in curl's `CURLOPT_NOPROXY`.
@@ -93,6 +119,25 @@ mod tests {
             assert_eq!(chosen.as_deref(), expected, "{url} {variables}");
         }
         assert!(choose("http://h", "http_proxy=ftp://a").unwrap().url().is_err());
+    }
+
+    #[test]
+    fn a_refusal_is_the_origin_s_unless_it_shows_that_it_was_not_forwarded() {
+        for (status, fields, is_own) in [
+            (403, &[("server", "tinyproxy/1.11.1")][..], true),
+            (401, &[("server", "tinyproxy/1.11.1")], true),
+            (403, &[("via", "1.1 a (squid/6.6)"), ("x-squid-error", "ERR_ACCESS_DENIED 0")], true),
+            (403, &[("via", "1.1 a"), ("proxy-status", "a; error=http_request_denied")], true),
+            (403, &[], true),
+            (401, &[], false),
+            (404, &[("server", "tinyproxy/1.11.1")], false),
+            (403, &[("via", "1.1 a")], false),
+            (403, &[("server", "nginx")], false),
+            (403, &[("x-datad-validation", "revoked")], false),
+        ] {
+            let headers = fields.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+            assert_eq!(is_own_refusal(StatusCode::from_u16(status).unwrap(), &headers), is_own, "{status} {fields:?}");
+        }
     }
 
     #[test]

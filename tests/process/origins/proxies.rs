@@ -21,14 +21,17 @@ const REFS: &str = "info/refs?service=git-upload-pack";
 struct Proxy {
     address: String,
     log: NamedTempFile,
-    _process: Child,
+    process: Child,
 }
 
 impl Proxy {
     async fn http() -> Self {
-        let port = port();
+        Self::http_at(port(), "BasicAuth me canary").await
+    }
+
+    async fn http_at(port: u16, rule: &str) -> Self {
         let config = NamedTempFile::new().unwrap();
-        fs::write(&config, format!("Listen 127.0.0.1\nPort {port}\nLogLevel Connect\nBasicAuth me canary\n")).unwrap();
+        fs::write(&config, format!("Listen 127.0.0.1\nPort {port}\nLogLevel Connect\n{rule}\n")).unwrap();
         Self::start(port, Command::new("tinyproxy").args(["-d", "-c"]).arg(config.path())).await
     }
 
@@ -47,7 +50,7 @@ impl Proxy {
         let process = command.stdout(output()).stderr(output()).kill_on_drop(true).spawn().unwrap();
         let address = format!("127.0.0.1:{port}");
         eventually("the proxy listens", || async { TcpStream::connect(&address).await.is_ok() }).await;
-        Self { address, log, _process: process }
+        Self { address, log, process }
     }
 
     /// Counts the mentions of an origin in its log.
@@ -137,6 +140,27 @@ async fn each_proxy_setting_applies_to_clones_checks_and_mirrors() {
         // Each of two fetches connects, and so do the checks.
         assert_eq!([between >= before + 2, uses() >= between + 3], [variables.contains("canary"); 2], "{case}");
         assert!(!cluster.nodes[0].log().contains("canary"), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn the_refusal_of_a_proxy_is_an_outage() {
+    let upstream = upstream().await;
+    let tls = Tls::before(&upstream).await;
+    let port = port();
+    let mut proxy = Proxy::http_at(port, "").await;
+    let cluster = node_for(&tls.http(), &format!("http_proxy=me:canary@{}", proxy.address)).await;
+    assert_files_are_current(&upstream, &cluster, "allowed").await;
+    assert_clones_are_current(&upstream, &cluster, "allowed").await;
+    for rule in ["Deny 127.0.0.1", "BasicAuth me other"] {
+        proxy.process.kill().await.unwrap();
+        proxy = Proxy::http_at(port, rule).await;
+        for path in ["/files/file".to_owned(), "/bucket/file".to_owned(), format!("/-/stale/repo/{REFS}")] {
+            let reload = Request::get(&path).header("cache-control", "no-cache").body(Empty::new()).unwrap();
+            let answer = send(cluster.nodes[0].http, reload).await.unwrap();
+            assert_eq!(answer.status, 200, "{rule} {path}");
+            assert_eq!(answer.headers["x-datad-validation"], "unavailable", "{rule} {path}");
+        }
     }
 }
 

@@ -317,18 +317,23 @@ fn s3_client(ca: &OriginCa, options: &ClientOptions) -> object_store::Result<Htt
     Ok(HttpClient::new(ValidProxy(HttpClient::new(client))))
 }
 
-/// Fails a request whose proxy variable is invalid. reqwest would connect directly.
+/// Fails a request whose proxy variable is invalid, with which reqwest would connect directly, and one that the proxy refuses.
 #[derive(Debug)]
 struct ValidProxy(HttpClient);
 
 #[async_trait]
 impl HttpService for ValidProxy {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let proxy = Url::parse(&request.uri().to_string()).ok().as_ref().and_then(Proxy::of);
-        if let Some(Err(reason)) = proxy.map(|proxy| proxy.url()) {
-            return Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(reason)));
+        let failure = |reason: &str| HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(reason));
+        let url = Url::parse(&request.uri().to_string()).ok();
+        if let Some(Err(reason)) = url.as_ref().and_then(Proxy::of).map(|proxy| proxy.url()) {
+            return Err(failure(reason));
         }
-        self.0.execute(request).await
+        let response = self.0.execute(request).await?;
+        if url.is_some_and(|url| Proxy::has_refused(&url, response.status(), response.headers())) {
+            return Err(failure("the proxy refuses the request"));
+        }
+        Ok(response)
     }
 }
 
