@@ -227,3 +227,16 @@ async fn the_repository_that_the_readme_names_is_cloned_through_the_node_that_it
     let name = key.rsplit('/').next().unwrap();
     assert_eq!(std::fs::read(folder.path().join(name).join("README")).unwrap(), b"Hello World!");
 }
+
+#[tokio::test]
+async fn the_repositories_of_a_folder_are_served_as_the_readme_says() {
+    let readme = Readme::read();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = readme.span("dev --git 'file:").replace("/srv/git", folder.path().to_str().unwrap());
+    let walk = Walk::start(readme, &format!("datad-gossip {dev}"), &[]).await;
+    let commit = "git -c user.name=A -c user.email=a@example.com commit -qm first";
+    walk.run_in(folder.path(), &format!("git init -q app && cd app && echo text > a && git add a && {commit}")).await;
+
+    walk.run_in(folder.path(), "git clone -q http://127.0.0.1:8401/app copy").await;
+    assert_eq!(std::fs::read(folder.path().join("copy/a")).unwrap(), b"text\n");
+}
