@@ -62,6 +62,7 @@ pub(crate) async fn report(shared: &Shared, call: &Concerns) -> ConcernsReport {
 
 async fn own(shared: &Shared) -> Vec<Concern> {
     let mut concerns = shared.lifecycle.certificates.concerns();
+    concerns.extend(shared.lifecycle.access_files.concerns());
     concerns.extend(shared.lifecycle.seeds.load().iter().filter_map(Concern::of_seed));
     for (address, failure) in failed_handshakes(shared).await {
         concerns.extend(Concern::of_handshake(&shared.lookup.view.load(), address, failure));

@@ -11,7 +11,9 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-use super::{certificates::Certificates, context::Context, peers::Peers, saved_roster::RosterRecord};
+use super::{
+    access_files::AccessFiles, certificates::Certificates, context::Context, peers::Peers, saved_roster::RosterRecord,
+};
 use crate::{
     core::membership::{Explained, Joining, Newcomer, Roster, SeedStatus, View},
     key::NodeName,
@@ -64,6 +66,7 @@ pub(crate) struct Lifecycle {
     pub(crate) registered_until: Published<Option<Instant>>,
     pub(crate) saved_roster: RosterRecord,
     pub(crate) certificates: Certificates,
+    pub(crate) access_files: AccessFiles,
     /// The keys of which a graceful stop has left no copy on a node that stays.
     pub(crate) keys_not_handed_off: AtomicU64,
     /// Whether this node leaves for good: it takes no keys and drops none.
@@ -90,6 +93,7 @@ impl Lifecycle {
             registered_until: Published::new(None),
             saved_roster: RosterRecord::new(context.clone()),
             certificates: Certificates::new(context.world.clone()),
+            access_files: AccessFiles::default(),
             keys_not_handed_off: AtomicU64::new(0),
             context,
             peers,

@@ -16,11 +16,12 @@
 //! | `routing` | what all requests share: `counts`, `origins`, `coalescer`, `running_updates`, `blocks`, `batched_exports` |
 //! | `removals` | what origins have said about removed keys; a part of `origins` |
 //! | `admission` | how much the node does for its peers at once |
-//! | `lifecycle` | joined, ready, degraded, leaving; `saved_roster` and `certificates` |
+//! | `lifecycle` | joined, ready, degraded, leaving; `saved_roster`, `certificates` and `access_files` |
 //! | `ports`, `mailbox` | the requests to each actor, and where they go |
 //!
 //! `shared` holds all parts, for clients and for the operations that need most of them.
 
+pub(crate) mod access_files;
 pub(crate) mod admission;
 pub(crate) mod batched_exports;
 pub(crate) mod blocks;

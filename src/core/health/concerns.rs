@@ -39,6 +39,7 @@ pub(crate) enum Topic {
     Fallback,
     PendingFetch,
     FailingFetch,
+    AccessFile,
     /// One of a later release.
     #[serde(other)]
     Other,
@@ -80,6 +81,11 @@ impl Topic {
                 Severity::Warning,
                 "pending_fetch",
                 "restore access to the origin, free disk space, or forget the key; until then, those requests fail in an outage",
+            ),
+            Self::AccessFile => (
+                Severity::Warning,
+                "access_file",
+                "repair it; until then clients may be refused, and a node with an unusable file does not start",
             ),
             Self::Other => (Severity::Warning, "other", "ask that node, which runs a later release"),
         }
