@@ -61,7 +61,10 @@ pub use self::{
     },
     usage::{Latency, OriginState, SourceUsage, Usage, UsageCounts, UsageMinute},
 };
-pub use crate::provider::problem::{Attempt, Problem};
+pub use crate::provider::{
+    header_names::REDACTED,
+    problem::{Attempt, Problem},
+};
 // Shared with the command line; not part of the API.
 #[doc(hidden)]
 pub use crate::{

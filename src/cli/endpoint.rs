@@ -29,7 +29,7 @@ const PACKAGE_SOCKET: &str = "/var/lib/datad-gossip/admin.sock";
 pub(super) const IN_PATH: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How to reach a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,18 +9,18 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use datad_gossip::{
-    api::{DenyRule, IntentAck, Pin, counted},
+    api::{DenyRule, IntentAck, Pin, REDACTED, counted},
     config::REPLICAS_MAX,
     key::{Key, NodeName},
 };
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
     ask::{Ask, parse_key, print, typed},
-    endpoint::{Connection, Endpoint, in_path},
+    endpoint::{Connection, Endpoint, RESPONSE_TIMEOUT, in_path},
     failure::Failure,
     input, output,
     table::Table,
@@ -98,8 +98,19 @@ struct Intents {
 }
 
 pub(super) async fn export(export: &Export) -> Result<(), Failure> {
-    let pins = typed(export.endpoint.get("pins", &[]).await?)?;
-    let denied = deny_rules(&export.endpoint.connect().await?).await?;
+    let node = export.endpoint.connect().await?;
+    let pins = node.send(node.request(Method::GET, "-/pins", &[]).timeout(RESPONSE_TIMEOUT)).await?;
+    let denied = request_deny_rules(&node).await?;
+    // A redacted key is a pattern, so an import would pin or deny other keys too.
+    if pins.headers().contains_key(REDACTED) || denied.headers().contains_key(REDACTED) {
+        return Err(anyhow::anyhow!(
+            "a pin or deny rule has a query or a header, which only the admin may see: pass --admin-token-file FILE, \
+             or use --at unix:DATA/admin.sock"
+        )
+        .into());
+    }
+    let pins = typed(node.json(pins).await?)?;
+    let denied = deny_rules(&node, denied).await?;
     Ok(output::line(&serde_json::to_string_pretty(&Intents { pins, denied }).map_err(anyhow::Error::from)?)?)
 }
 
@@ -125,14 +136,18 @@ pub(super) async fn import(import: &Import) -> Result<(), Failure> {
     Ok(output::line(&format!("{} set, {unchanged} unchanged", counted(set, "pin", "pins")))?)
 }
 
+async fn request_deny_rules(node: &Connection) -> anyhow::Result<Response> {
+    node.send(node.request(Method::GET, "-/deny", &[])).await
+}
+
 /// Returns no rules for a node of an earlier release.
-async fn deny_rules(node: &Connection) -> anyhow::Result<Vec<DenyRule>> {
-    let response = node.send(node.request(Method::GET, "-/deny", &[])).await?;
+async fn deny_rules(node: &Connection, response: Response) -> anyhow::Result<Vec<DenyRule>> {
     if response.status() == StatusCode::NOT_FOUND { Ok(Vec::new()) } else { typed(node.json(response).await?) }
 }
 
 async fn import_rules(node: &Connection, rules: &[DenyRule]) -> anyhow::Result<()> {
-    let present = BTreeMap::from_iter(deny_rules(node).await?.into_iter().map(|rule| (rule.pattern, rule.reason)));
+    let present = deny_rules(node, request_deny_rules(node).await?).await?;
+    let present = BTreeMap::from_iter(present.into_iter().map(|rule| (rule.pattern, rule.reason)));
     let missing = Vec::from_iter(rules.iter().filter(|rule| present.get(&rule.pattern) != Some(&rule.reason)));
     let mut set = 0;
     for rule in &missing {

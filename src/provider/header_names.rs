@@ -18,6 +18,8 @@ pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation")
 /// The request header that identifies a client, for providers that schedule their work fairly. Its opaque value is the
 /// same at every node. Requests of the application itself and of copying peers have none.
 pub const CLIENT: HeaderName = HeaderName::from_static("x-datad-client");
+/// Marks a response of the admin API in which the query or a forwarded header of a key is hidden, as it is for all but the admin.
+pub const REDACTED: HeaderName = HeaderName::from_static("x-datad-redacted");
 /// The node that served a response.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("x-datad-node");
 /// The commit that a response was made from.

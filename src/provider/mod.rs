@@ -31,6 +31,7 @@ mod outcome;
 mod ownership;
 mod plan;
 pub(crate) mod problem;
+pub(crate) mod redaction;
 mod removal;
 pub(crate) mod repository;
 pub(crate) mod scope;

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use super::{
     bulk_update::BulkUpdate,
     extract::{Drainer, MemberName, Operator, Parameters, ToForget, ToPin, ToUnpin, ToUpdate, json_response},
+    redaction::Search,
 };
 use crate::{
     api,
@@ -56,7 +57,8 @@ pub(super) async fn update(
     if is_pattern(&key) {
         let permit = state.background.permit().ok_or_else(overloaded)?;
         let mut keys = key_sets::to_update(&state.client.shared().as_ref().into(), &KeyPattern::new(&key)).await;
-        keys.retain(|key| principal.may(Right::Update, key.as_str()));
+        let search = Search::new(&state.client, &principal, &key);
+        keys.retain(|key| principal.may(Right::Update, key.as_str()) && search.may_find(key));
         // File names may contain wildcard characters.
         let is_literal = keys.contains(&key) || (keys.is_empty() && !key.as_str().contains('*'));
         if !is_literal {

@@ -17,7 +17,10 @@ use serde::Deserialize;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::extract::{Monitor, Parameters, Reader, VisibleKey, json_response};
+use super::{
+    extract::{Monitor, Parameters, Reader, VisibleKey, json_response},
+    redaction::{Search, visible_json, visible_start},
+};
 use crate::{
     api,
     gateway::{
@@ -53,12 +56,13 @@ pub(super) struct EventsParams {
 
 pub(super) async fn events(
     Shared(state): Shared<Arc<State>>,
-    _: Reader,
+    Reader(principal): Reader,
     session: Session,
     Parameters(EventsParams { prefix, since, after }): Parameters<EventsParams>,
     Extension(Closing(closing)): Extension<Closing>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    let prefix = visible_start(&principal, &prefix).to_owned();
     // A browser sends this header when it reconnects.
     let read = headers.get("last-event-id").and_then(|id| id.to_str().ok()).map(str::to_owned).or(after);
     let heard = match read {
@@ -69,9 +73,10 @@ pub(super) async fn events(
     let client = state.client.clone();
     let is_allowed = |principal: &Principal| principal.require_any_access().is_ok();
     stream(state, session, is_allowed, closing, heard, move |principal, heard| match heard {
-        EventItem::Event(event) => principal
-            .visible_event(&client, &event)
-            .map(|event| Event::default().id(format!("{}-{}", event.id, event.node)).data(event.to_json())),
+        EventItem::Event(event) => {
+            let json = visible_json(principal, principal.visible_event(&client, &event)?.to_json());
+            Some(Event::default().id(format!("{}-{}", event.id, event.node)).data(json))
+        }
         EventItem::Missed => Some(missed()),
     })
 }
@@ -83,13 +88,13 @@ pub(super) async fn requests(
     session: Session,
     Extension(Closing(closing)): Extension<Closing>,
 ) -> Result<Response, Problem> {
-    let settings = once(ready(Event::default().json_data(state.client.anonymized_config()).ok()));
-    let request_feed = state.request_feed.subscribe().map(|answered| match answered {
-        Some(answered) => Event::default().json_data(answered).ok(),
-        None => Some(missed()),
-    });
+    let settings = once(ready(Some(serde_json::to_string(&state.client.anonymized_config()))));
+    let request_feed = state.request_feed.subscribe().map(|answered| answered.as_ref().map(serde_json::to_string));
     let is_allowed = |principal: &Principal| principal.may(Right::Monitor, ALL);
-    stream(state, session, is_allowed, closing, settings.chain(request_feed), |_, event| event)
+    stream(state, session, is_allowed, closing, settings.chain(request_feed), |principal, json| match json {
+        Some(json) => Some(Event::default().data(visible_json(principal, json.ok()?))),
+        None => Some(missed()),
+    })
 }
 
 fn missed() -> Event {
@@ -137,9 +142,11 @@ pub(super) async fn history(
 ) -> Result<Response, Problem> {
     let _permit = state.admin_limits.explanations.acquire().await?;
     let mut history = state.client.history(&key).await;
+    let search = Search::new(&state.client, &principal, &key);
     history.events = history
         .events
         .iter()
+        .filter(|event| event.key.as_ref().is_none_or(|key| search.may_find(key)))
         .filter_map(|event| principal.visible_event(&state.client, event))
         .map(Cow::into_owned)
         .collect();

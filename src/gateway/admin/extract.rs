@@ -12,6 +12,7 @@ use http::{Uri, header, request::Parts};
 use percent_encoding::percent_decode_str;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::redaction::path_if_redacted;
 use crate::{
     app::inspect::Audience,
     core::catalog::is_pattern,
@@ -43,7 +44,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Audience {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        Ok(if principal(parts).require_operator().is_ok() { Self::Admin } else { Self::Monitor })
+        Ok(if principal(parts).is_admin() { Self::Admin } else { Self::Monitor })
     }
 }
 
@@ -140,7 +141,7 @@ impl FromRequestParts<Arc<State>> for VisibleKey {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, Problem> {
-        let key = key_or_pattern(state, &parts.uri);
+        let key = key_or_pattern(state, &parts.uri).map(path_if_redacted);
         let parent = key.as_ref().ok().map(|key| state.client.read_as(key));
         principal(parts).authorize_metadata(parent.as_ref().map_or(ALL, Key::as_str))?;
         key.map(Self)

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `routes`, `openapi` | the routing table, and its OpenAPI description |
 //! | `extract` | extractors that authorize a request and parse its key and parameters |
+//! | `redaction` | hides the queries and forwarded headers of keys |
 //! | `limits` | size and concurrency limits |
 //! | `queries`, `events`, `plan`, `ready`, `page` | read-only endpoints |
 //! | `actors` | the application's caches and actors |
@@ -28,6 +29,7 @@ pub(super) mod page;
 mod plan;
 mod queries;
 mod ready;
+mod redaction;
 pub(super) mod routes;
 mod space;
 pub(super) mod webhook;

@@ -12,7 +12,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::extract::{Monitor, Parameters, Reader, VisibleKey, json_response};
+use super::{
+    extract::{Monitor, Parameters, Reader, VisibleKey, json_response},
+    redaction::{Search, listed_as, visible_start},
+};
 #[cfg(feature = "metrics")]
 use crate::gateway::metrics::{CONTENT_TYPE, PLAIN_CONTENT_TYPE, as_plain_text};
 use crate::{
@@ -161,21 +164,22 @@ pub(super) async fn keys(
     if page.state.is_some() || page.under_replicated {
         principal.authorize(Right::Monitor, ALL)?;
     }
+    let prefix = visible_start(&principal, &page.prefix);
     if let Some(wanted) = page.state {
         let _permit = state.admin_limits.explanations.acquire().await?;
-        let listed = state.client.keys_that_are(wanted.into(), &page.prefix, limit, page.sizes).await;
+        let listed = state.client.keys_that_are(wanted.into(), prefix, limit, page.sizes).await;
         return Ok(json_response(api::documents::<_, api::Listed>(listed)));
     }
     if page.under_replicated {
         let _permit = state.admin_limits.explanations.acquire().await?;
-        let shortages = state.client.shortages(&page.prefix, limit).await;
+        let shortages = state.client.shortages(prefix, limit).await;
         return Ok(json_response(api::documents::<_, api::Shortage>(shortages)));
     }
     let _permit = state.admin_limits.listings.acquire().await?;
-    let found = visible_keys(&state, &principal, &page.prefix, page.after, limit).await;
+    let found = visible_keys(&state, &principal, prefix, page.after, limit).await;
     let next = found.last().filter(|_| found.len() == limit).map(|last| {
         let encoded = |text| utf8_percent_encode(text, IN_QUERY);
-        let prefix = encoded(&page.prefix);
+        let prefix = encoded(prefix);
         let after = encoded(last.as_str());
         format!("</-/keys?prefix={prefix}&after={after}&limit={limit}>; rel=\"next\"")
     });
@@ -195,6 +199,9 @@ async fn visible_keys(
     limit: usize,
 ) -> Vec<Key> {
     let mut found = Vec::new();
+    // The keys behind one redacted entry are adjacent. A page that ends with it is continued from their start.
+    let mut previous = after.clone().map(|after| listed_as(principal, after));
+    let after = after.and_then(|after| Key::new(visible_start(principal, after.as_str())).ok());
     for prefix in principal.visible_prefixes(prefix) {
         let mut after = after.clone();
         let mut size = limit;
@@ -204,7 +211,13 @@ async fn visible_keys(
             // If another page is needed, matches are sparse, so use large pages.
             size = KEYS_MAX;
             after = page.last().cloned();
-            found.extend(page.into_iter().filter(|key| principal.may_see_key(&state.client, key)));
+            for key in page.into_iter().filter(|key| principal.may_see_key(&state.client, key)) {
+                let entry = listed_as(principal, key);
+                if previous.as_ref() != Some(&entry) {
+                    previous = Some(entry.clone());
+                    found.push(entry);
+                }
+            }
             if is_last {
                 break;
             }
@@ -237,7 +250,9 @@ pub(super) async fn locate(
     let children = if has_wildcards {
         let _permit = state.admin_limits.listings.acquire().await?;
         let found = key_sets::matching(&client.shared().as_ref().into(), &KeyPattern::new(&key)).await;
-        found.into_iter().flatten().filter(|found| *found != key && principal.may_see_key(client, found)).collect()
+        let search = Search::new(client, &principal, &key);
+        let is_visible = |found: &Key| *found != key && principal.may_see_key(client, found) && search.may_find(found);
+        found.into_iter().flatten().filter(is_visible).collect()
     } else {
         client.children(&key).await
     };

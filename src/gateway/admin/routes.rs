@@ -16,7 +16,9 @@ use super::{
     actors, changes, deny, events,
     extract::{self, Authenticated},
     limits::admit,
-    openapi, page, plan, queries, ready, space, webhook,
+    openapi, page, plan, queries, ready,
+    redaction::redact_response,
+    space, webhook,
 };
 use crate::gateway::{problem::Problem, state::State};
 
@@ -71,6 +73,7 @@ pub(crate) fn routes(state: Arc<State>) -> Router {
         .fallback(|request: Request| async move {
             page::redirect(&request).unwrap_or_else(|| Problem::unknown_operation(request.uri().path()).into_response())
         })
+        .layer(middleware::from_fn(redact_response))
         .layer(middleware::from_fn_with_state(state.admin_limits.clone(), admit))
         .with_state(state)
 }

@@ -2,14 +2,17 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use axum::{extract::State as Shared, response::Response};
+use axum::{Extension, extract::State as Shared, response::Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::extract::{Monitor, Parameters, json_response};
+use super::{
+    extract::{Monitor, Parameters, json_response},
+    redaction::visible_start,
+};
 use crate::{
     api::{SourceSpace, Space, SpaceUsed, Unanswered},
-    gateway::{problem::Problem, state::State},
+    gateway::{auth::principal::Principal, problem::Problem, state::State},
     operations::space::collect,
 };
 
@@ -28,11 +31,12 @@ pub(super) struct SpaceParams {
 pub(super) async fn space(
     Shared(state): Shared<Arc<State>>,
     _: Monitor,
+    Extension(principal): Extension<Principal>,
     Parameters(SpaceParams { prefix, limit }): Parameters<SpaceParams>,
 ) -> Result<Response, Problem> {
     let _permit = state.admin_limits.listings.acquire().await?;
     let shared = state.client.shared();
-    let collected = collect(shared, &prefix).await;
+    let collected = collect(shared, visible_start(&principal, &prefix)).await;
     let mut by_source = BTreeMap::<&str, Vec<_>>::new();
     for (key, (bytes, pinned_bytes)) in collected.sizes {
         by_source.entry(&shared.traffic.usage.meter(&key).name).or_default().push(SpaceUsed {

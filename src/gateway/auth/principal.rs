@@ -120,6 +120,11 @@ impl Principal {
         self.check(self.identity == Identity::Operator, true)
     }
 
+    /// Returns whether the principal may see what no right grants, such as the query of a key.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.identity == Identity::Operator && !self.is_cross_site
+    }
+
     /// Requires a known subject, unless anyone may monitor. The 401 makes a browser prompt for a password.
     pub(crate) fn require_login(&self) -> Result<(), Problem> {
         self.check(matches!(self.identity, Identity::Subject(_)) || self.may(Right::Monitor, ALL), false)
