@@ -6,6 +6,7 @@ use crate::{
     provider::{
         deny::{decode_header, encode_header},
         header_names::{REASON, RELAYED, TIER},
+        redaction::redact,
     },
     route_error::{AttemptError, FailureKind, RouteError},
 };
@@ -57,7 +58,9 @@ pub(crate) fn is_marked(response: &HeaderMap) -> bool {
 /// Returns the cause that an upstream tier has stated for an error.
 pub(crate) fn stated_cause(response: &HeaderMap) -> Option<FailureCause> {
     let reason = response.get(REASON).filter(|_| is_marked(response))?.to_str().ok()?;
-    Some(FailureCause { reason: decode_header(reason), is_relayed: response.contains_key(RELAYED) })
+    // It names a key, and becomes the error of other clients too if it pauses the whole origin.
+    let reason = redact(&decode_header(reason)).into_owned();
+    Some(FailureCause { reason, is_relayed: response.contains_key(RELAYED) })
 }
 
 /// Words a rate limit so that [`is_relayed_limit`] recognizes it.
