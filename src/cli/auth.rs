@@ -39,7 +39,7 @@ pub(crate) enum Auth {
 #[derive(Args, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct AuthOptions {
-    /// How clients authenticate [default: none]
+    /// How clients authenticate. A node with credentials for an origin needs it to listen beyond loopback [default: none]
     #[arg(long, env = "DATAD_AUTH", value_name = "MODE")]
     pub(crate) auth: Option<Auth>,
     /// File with access rules: lines of WHO RIGHTS KEYS, such as `alice read github.com/our-org/*`. Reloaded when it
@@ -49,8 +49,8 @@ pub(crate) struct AuthOptions {
     /// File with the hashes of client tokens, as printed by `datad-gossip token`. Reloaded when it changes
     #[arg(long, env = "DATAD_TOKENS", value_name = "FILE")]
     pub(crate) tokens: Option<PathBuf>,
-    /// Public keys (JWKS) of a JWT issuer: a file, or an https URL. A URL needs --jwt-issuer, and is fetched again when the
-    /// issuer rotates its keys
+    /// Public keys (JWKS) of a JWT issuer: a file, or an https URL, which is fetched again when the issuer rotates its
+    /// keys. Needs --jwt-issuer and --jwt-audience
     #[arg(long, env = "DATAD_JWT_KEYS", value_name = "FILE|URL")]
     pub(crate) jwt_keys: Option<PathBuf>,
     /// Audience (`aud`) that JWTs must name, so that tokens for other services are rejected
@@ -109,10 +109,9 @@ impl AuthOptions {
         };
         Ok(Some(match (self.jwks_url(), &self.jwt_issuer) {
             (_, Some(issuer)) if issuer.is_empty() => return Err("--jwt-issuer must not be empty".into()),
-            (Some(_), None) => return Err("--jwt-keys with a URL needs --jwt-issuer".into()),
+            (_, None) => return Err("--jwt-keys needs --jwt-issuer, the `iss` of the tokens to accept".into()),
             (Some(url), Some(issuer)) => JwtConfig::from_source(JwksUrl::new(url)?, audience).issuer(issuer),
             (None, Some(issuer)) => JwtConfig::from_file(keys, audience).issuer(issuer),
-            (None, None) => JwtConfig::from_file(keys, audience),
         }))
     }
 

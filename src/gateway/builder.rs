@@ -44,7 +44,7 @@ use super::{
     service::Service,
     state::{Controls, State},
 };
-use crate::{api, client::Client, util::fair_semaphore::FairSemaphore};
+use crate::{api, client::Client, runtime::access_files::FileProblems, util::fair_semaphore::FairSemaphore};
 
 /// The limit on concurrent updates through the admin API.
 const BACKGROUND_CHANGES_MAX: usize = 256;
@@ -120,9 +120,15 @@ impl Gateway {
     /// Reloads the files of the gateway's [`Rights`] now, without waiting for [`Rights::follow`].
     ///
     /// # Errors
-    /// A file is unreadable or invalid. The previous rights stay in effect.
+    /// A file is unreadable or invalid. The valid lines and the other files apply all the same.
     pub fn reload_rights(&self) -> io::Result<()> {
         self.service.state.auth.reload_rights()
+    }
+
+    /// Has [`Client::check`] report why the files of the secrets for [`replace_access`](Self::replace_access) are unusable,
+    /// with one message for each. They replace the previous ones.
+    pub fn report_unusable_secrets(&self, problems: Vec<String>) {
+        self.service.state.secret_problems.publish(problems.into());
     }
 
     /// Changes [`GatewayBuilder::requests_max`] at run time. `None` restores the default.
@@ -198,7 +204,7 @@ impl Gateway {
         let listener = TlsListener::new(listener, certificate.clone())?;
         tokio::select! {
             biased;
-            never = certificate.report_expiries(&node) => match never {},
+            never = certificate.report_to(&node) => match never {},
             served = listen::serve(self.service, self.limits, listener, shutdown) => served,
         }
     }
@@ -342,6 +348,12 @@ impl GatewayBuilder {
     /// Builds the gateway.
     #[must_use]
     pub fn build(self) -> Gateway {
+        let secret_problems = Arc::new(FileProblems::new(Vec::new()));
+        let access_files = &self.client.shared().lifecycle.access_files;
+        access_files.monitor(&secret_problems);
+        if let Some(rights) = &self.rights {
+            rights.report_to(access_files);
+        }
         let state = State {
             transport: self.client.transport(),
             client: self.client,
@@ -349,6 +361,7 @@ impl GatewayBuilder {
             auth: Authenticator::new(self.access, self.rights.or_else(|| self.origin_rights.map(|_| Rights::none()))),
             origin: self.origin_rights.map(OriginAuthorizer::new),
             webhook_secret: ArcSwapOption::new(self.webhook_secret.map(Arc::new)),
+            secret_problems,
             mirrors: self.mirrors,
             access_log: self.access_log,
             renames: Renames::default(),

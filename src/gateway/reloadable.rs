@@ -4,19 +4,21 @@ use std::{
     fmt, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
 use tracing::{info, warn};
 
+use crate::runtime::access_files::FileProblems;
+
 /// How often the files are checked for changes.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long they must stay unchanged before they are read: a half-written file may be valid and mean something else.
 const SETTLE_DELAY: Duration = Duration::from_millis(200);
 
-/// The last valid content of some files.
+/// The usable content of some files.
 pub(crate) struct Reloadable<T> {
     files: Vec<PathBuf>,
     /// The state of the files just before the first read.
@@ -24,9 +26,13 @@ pub(crate) struct Reloadable<T> {
     /// Locked during a reload, so that older content never replaces newer content.
     read: Mutex<Reader<T>>,
     pub(crate) current: ArcSwap<T>,
+    /// What the last read could not use.
+    pub(crate) problems: Arc<FileProblems>,
 }
 
-type Reader<T> = Box<dyn Fn() -> io::Result<T> + Send>;
+/// Reads the files, given the previous value. It leaves out what is unusable, and adds an error for that to the list. Failing
+/// instead would keep the previous value, and with it every right that has been removed since.
+type Reader<T> = Box<dyn Fn(Option<&T>, &mut Vec<io::Error>) -> io::Result<T> + Send>;
 
 /// Identifies a version of a file. The modification time would not: `cp -p`, `rsync -a` and Nix set it.
 #[derive(Clone, PartialEq)]
@@ -43,35 +49,54 @@ impl<T> fmt::Debug for Reloadable<T> {
 }
 
 impl<T> Reloadable<T> {
-    pub(crate) fn new(files: Vec<PathBuf>, read: impl Fn() -> io::Result<T> + Send + 'static) -> io::Result<Self> {
+    /// Reads the files for the first time, when any problem is an error.
+    pub(crate) fn new(
+        files: Vec<PathBuf>,
+        read: impl Fn(Option<&T>, &mut Vec<io::Error>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<Self> {
         let initial = fingerprints(&files);
-        let current = ArcSwap::from_pointee(read()?);
-        Ok(Self { files, initial, read: Mutex::new(Box::new(read)), current })
+        let mut errors = Vec::new();
+        let value = read(None, &mut errors)?;
+        if let Some(error) = errors.into_iter().next() {
+            return Err(error);
+        }
+        let current = ArcSwap::from_pointee(value);
+        let problems = Arc::new(FileProblems::new(Vec::new()));
+        Ok(Self { files, initial, read: Mutex::new(Box::new(read)), current, problems })
     }
 
-    /// Reads the files now. After an error, the previous value stays.
+    /// Reads the files now, and applies what is usable. Logs each new problem, and returns the first.
     pub(crate) fn reload(&self) -> io::Result<()> {
         let read = self.read.lock().expect("no panic under this lock");
-        self.current.store(read()?.into());
-        Ok(())
+        let mut errors = Vec::new();
+        match read(Some(&self.current.load_full()), &mut errors) {
+            Ok(value) => self.current.store(value.into()),
+            Err(error) => errors.push(error),
+        }
+        let problems = Vec::from_iter(errors.iter().map(io::Error::to_string));
+        let known = self.problems.snapshot();
+        for error in problems.iter().filter(|problem| !known.contains(problem)) {
+            warn!(%error, "a changed file cannot be used in full; what is unusable grants nothing");
+        }
+        self.problems.publish(problems.into());
+        errors.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Reloads the files whenever one changes. Never returns.
+    /// Reloads the files whenever one changes, and while one is unusable, since a read may fail only once. Never returns.
     pub(crate) async fn follow(&self) {
         let mut seen = self.initial.clone();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let now = fingerprints(&self.files);
-            if now == seen {
+            if now == seen && self.problems.load().is_empty() {
                 continue;
             }
             tokio::time::sleep(SETTLE_DELAY).await;
             if fingerprints(&self.files) != now {
                 continue;
             }
-            match self.reload() {
-                Ok(()) => info!(files = ?self.files, "reloaded changed files"),
-                Err(error) => warn!(%error, "a changed file cannot be used; keeping its previous content"),
+            if self.reload().is_ok() {
+                info!(files = ?self.files, "reloaded changed files");
             }
             seen = now;
         }

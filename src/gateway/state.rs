@@ -27,6 +27,7 @@ use super::{
 use crate::{
     api,
     client::{Client, transport::PathTransport},
+    runtime::access_files::FileProblems,
     util::fair_semaphore::FairSemaphore,
 };
 
@@ -52,6 +53,8 @@ pub(crate) struct State {
     /// Set if origins authorize clients.
     pub(crate) origin: Option<OriginAuthorizer>,
     pub(crate) webhook_secret: ArcSwapOption<WebhookSecret>,
+    /// What the program reports about the files of the admin token and the webhook secret.
+    pub(crate) secret_problems: Arc<FileProblems>,
     pub(crate) mirrors: Vec<api::Mirror>,
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) renames: Renames,

@@ -30,6 +30,18 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     Ok(if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") })
 }
 
+/// Like [`decode`], but blanks the lines that are not valid UTF-8, and returns the error beside the other lines.
+#[cfg(feature = "gateway")]
+pub(crate) fn decode_valid_lines(bytes: &[u8]) -> (String, Option<io::Error>) {
+    match decode(bytes) {
+        Ok(text) => (text, None),
+        Err(error) => {
+            let lines = bytes.split(|byte| *byte == b'\n').map(|line| str::from_utf8(line).unwrap_or_default());
+            (Vec::from_iter(lines).join("\n"), Some(error))
+        }
+    }
+}
+
 /// Reads a file for a PEM parser. Blocks.
 pub(crate) fn read_pem(file: &Path) -> io::Result<Vec<u8>> {
     Ok(decode_pem(&fs::read(file)?))

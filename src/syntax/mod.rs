@@ -7,6 +7,8 @@ mod encoding;
 pub(crate) mod lines;
 pub(crate) mod printable;
 
+#[cfg(feature = "gateway")]
+pub(crate) use self::encoding::decode_valid_lines;
 pub(crate) use self::encoding::{decode_pem, read_pem};
 pub use self::{
     duration::{DurationError, parse_duration},

@@ -19,7 +19,7 @@ pub(crate) fn read_files(bytes: &[u8]) {
             }
         }
     }
-    let _ = Tokens::parse(text);
+    let _ = Tokens::parse_valid_lines(text);
     let verifier = Verifier { audience: "datad".to_owned(), issuer: None };
     if let Ok(keys) = KeySet::parse(text) {
         let _ = verifier.verify(asked, &keys, 1);

@@ -2,7 +2,7 @@
 //!
 //! The set is fetched at intervals, so that withdrawn keys stop working, and when a token suggests a rotation, so that
 //! new keys work at once. Any client can send such a token, so those fetches are rate limited. A failed fetch keeps the
-//! last good keys.
+//! last good keys, but an empty set is the issuer's answer.
 
 use std::{
     fmt, io,
@@ -16,7 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::jwt::KeySet;
-use crate::util::{rate_limiter::Gcra, single_flight::SingleFlight};
+use crate::{
+    runtime::access_files::FileProblems,
+    util::{rate_limiter::Gcra, single_flight::SingleFlight},
+};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -38,9 +41,11 @@ pub trait JwksSource: fmt::Debug + Send + Sync + 'static {
 pub(super) struct RemoteKeys {
     source: Box<dyn JwksSource>,
     pub(super) current: ArcSwap<KeySet>,
-    /// Serializes fetches, so that an older set never replaces a newer one. The result says whether a set was stored.
+    /// Serializes fetches, so that an older set never replaces a newer one. The result says whether keys were stored.
     fetches: SingleFlight<(), bool>,
     rate: Mutex<Gcra<Instant>>,
+    /// Why the last fetch has failed, if it has.
+    pub(super) problems: Arc<FileProblems>,
 }
 
 impl RemoteKeys {
@@ -50,6 +55,7 @@ impl RemoteKeys {
             current: ArcSwap::default(),
             fetches: SingleFlight::default(),
             rate: Mutex::default(),
+            problems: Arc::new(FileProblems::new(Vec::new())),
         }
     }
 
@@ -86,14 +92,16 @@ impl RemoteKeys {
             Ok(()) => debug!(source = ?self.source, "fetched the JWT keys"),
             Err(error) => warn!(source = ?self.source, %error, "cannot fetch the JWT keys; keeping the previous ones"),
         }
-        stored.is_ok()
+        let problem = stored.as_ref().err().map(|error| format!("cannot fetch the JWT keys: {error}"));
+        self.problems.publish(Vec::from_iter(problem).into());
+        // An empty set is fetched again soon.
+        stored.is_ok() && !self.current.load().is_empty()
     }
 
     async fn download(&self) -> io::Result<KeySet> {
         let timed_out = |_| io::Error::other(format!("timed out after {FETCH_TIMEOUT:?}"));
         let text = timeout(FETCH_TIMEOUT, self.source.fetch()).await.map_err(timed_out)??;
-        let keys = KeySet::parse(&text).map_err(|error| io::Error::other(format!("not a JWKS document: {error}")))?;
-        if keys.is_empty() { Err(io::Error::other("the document has no signing key")) } else { Ok(keys) }
+        KeySet::parse(&text).map_err(|error| io::Error::other(format!("not a JWKS document: {error}")))
     }
 }
 
@@ -125,7 +133,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn refetches_are_shared_and_rate_limited_and_failures_keep_the_keys() {
         let count = Arc::new(AtomicUsize::new(0));
-        let keys = Arc::new(RemoteKeys::new(Script(&[GOOD, "<html>", r#"{"keys":[]}"#], count.clone())));
+        let keys = Arc::new(RemoteKeys::new(Script(&[GOOD, "<html>", "{}"], count.clone())));
         for round in 1..=4 {
             let request = || async {
                 keys.clone().refetch().await;
@@ -135,6 +143,15 @@ mod tests {
             request().await;
             assert_eq!(count.load(Ordering::SeqCst), round);
             sleep(REFETCH_INTERVAL).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_empty_set_withdraws_all_keys() {
+        let keys = RemoteKeys::new(Script(&[GOOD, "<html>", r#"{"keys":[]}"#], Arc::default()));
+        for (has_keys, problems) in [(true, 0), (true, 1), (false, 0)] {
+            keys.fetch().await;
+            assert_eq!((!keys.current.load().is_empty(), keys.problems.load().len()), (has_keys, problems));
         }
     }
 

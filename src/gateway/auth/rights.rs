@@ -1,7 +1,7 @@
 //! Loads the rules, tokens and JWT keys, and keeps them current.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,7 +17,9 @@ use super::{
 };
 use crate::{
     gateway::reloadable::{Reloadable, file_error},
-    syntax::{lines::ParseError, read_text},
+    runtime::access_files::AccessFiles,
+    syntax::{decode_valid_lines, lines::ParseError, read_text},
+    util::plural::counted,
 };
 
 /// The files that define [`Rights`].
@@ -27,7 +29,7 @@ pub struct RightsFiles {
     pub rules: Option<PathBuf>,
     /// The subjects' token hashes, one [`token_line`](crate::gateway::token_line) each.
     pub tokens: Option<PathBuf>,
-    /// A JWKS file, and the audience that JWTs must name. [`Rights::read_with_jwt`] has more options.
+    /// A JWKS file and an audience. It names no issuer, so [`Rights::read`] refuses it: use [`Rights::read_with_jwt`].
     pub jwt: Option<(PathBuf, String)>,
 }
 
@@ -59,8 +61,8 @@ impl JwtConfig {
         Self { verifier: Verifier { audience: audience.into(), issuer: None }, keys }
     }
 
-    /// Requires exactly this `iss` claim. Always set it: identity providers may sign for all their tenants with the
-    /// same keys.
+    /// Requires exactly this `iss` claim. [`Rights`] refuses a configuration without it, because identity providers may
+    /// sign for all their tenants with the same keys.
     #[must_use]
     pub fn issuer(mut self, issuer: impl Into<String>) -> Self {
         self.verifier.issuer = Some(issuer.into());
@@ -83,7 +85,8 @@ impl Rights {
     /// Reads the files.
     ///
     /// # Errors
-    /// A file is unreadable or invalid. The error names the file, and the line and column of a syntax error.
+    /// A file is unreadable or invalid, or JWT keys have no issuer. The error names the file, and the line and column of a
+    /// syntax error.
     pub fn read(files: RightsFiles) -> io::Result<Self> {
         Self::read_normalized(files, None, str::to_owned)
     }
@@ -106,9 +109,13 @@ impl Rights {
         normalize: impl Fn(&str) -> String + Send + 'static,
     ) -> io::Result<Self> {
         let jwt = jwt.or_else(|| files.jwt.clone().map(|(file, audience)| JwtConfig::from_file(file, audience)));
+        if jwt.as_ref().is_some_and(|jwt| jwt.verifier.issuer.as_deref().is_none_or(str::is_empty)) {
+            let message = "JWT keys need an issuer: pass `JwtConfig::issuer` to `Rights::read_with_jwt`";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         let paths = [files.rules.as_ref(), files.tokens.as_ref(), jwt.as_ref().and_then(JwtConfig::file)];
         let paths: Vec<PathBuf> = paths.into_iter().flatten().cloned().collect();
-        Reloadable::new(paths, move || Policy::read(&files, jwt.as_ref(), &normalize))
+        Reloadable::new(paths, move |_, errors| Ok(Policy::read(&files, jwt.as_ref(), &normalize, errors)))
             .map(|policy| Self(Arc::new(policy)))
     }
 
@@ -117,11 +124,21 @@ impl Rights {
         Self::read(RightsFiles::default()).expect("there is no file to read")
     }
 
-    /// Reloads the files when they change, and refreshes the keys of a [`JwksSource`]. Never returns. Invalid content
-    /// is logged and ignored.
+    /// Reloads the files when they change, and refreshes the keys of a [`JwksSource`]. Never returns.
+    ///
+    /// An invalid line grants nothing, and neither does a file that is missing or unreadable. The other lines and files apply.
+    /// The log and [`Client::check`](crate::Client::check) name the problem.
     pub async fn follow(&self) {
         let remote = self.current().remote_keys().cloned();
         tokio::join!(self.0.follow(), OptionFuture::from(remote.as_deref().map(RemoteKeys::follow)));
+    }
+
+    /// Has the health check report the problems of these files and keys.
+    pub(crate) fn report_to(&self, files: &AccessFiles) {
+        files.monitor(&self.0.problems);
+        if let Some(remote) = self.current().remote_keys() {
+            files.monitor(&remote.problems);
+        }
     }
 
     pub(super) fn reload(&self) -> io::Result<()> {
@@ -139,7 +156,7 @@ impl Rules {
     /// # Errors
     /// The file is unreadable or invalid. The error names the file, the line and the column.
     pub fn read(file: &Path) -> io::Result<Self> {
-        parse_file(file, Self::parse)
+        Self::read_normalized(file, str::to_owned)
     }
 
     /// Reads a rules file in which each key pattern also applies as `normalize` spells it. With git, that can make
@@ -148,7 +165,9 @@ impl Rules {
     /// # Errors
     /// See [`Rules::read`].
     pub fn read_normalized(file: &Path, normalize: impl Fn(&str) -> String) -> io::Result<Self> {
-        parse_file(file, |text| Self::parse_normalized(text, &normalize))
+        let mut errors = Vec::new();
+        let rules = read_valid_lines(file, |text| Self::parse_valid_lines(text, &normalize), &mut errors);
+        errors.pop().map_or(Ok(rules), Err)
     }
 }
 
@@ -162,25 +181,34 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    fn read(files: &RightsFiles, jwt: Option<&JwtConfig>, normalize: impl Fn(&str) -> String) -> io::Result<Self> {
-        let rules = files.rules.as_deref().map(|file| {
-            let rules = Rules::read_normalized(file, normalize)?;
-            for warning in rules.warnings().iter() {
+    /// Reads what is usable of each file, and adds an error for each file that is not so in full.
+    fn read(
+        files: &RightsFiles,
+        jwt: Option<&JwtConfig>,
+        normalize: impl Fn(&str) -> String,
+        errors: &mut Vec<io::Error>,
+    ) -> Self {
+        let mut policy =
+            Self { rules: Rules::default(), tokens: Tokens::default(), jwt: jwt.cloned(), file_keys: Arc::default() };
+        if let Some(file) = &files.rules {
+            policy.rules = read_valid_lines(file, |text| Rules::parse_valid_lines(text, &normalize), errors);
+        }
+        if let Some(file) = &files.tokens {
+            policy.tokens = read_valid_lines(file, Tokens::parse_valid_lines, errors);
+        }
+        if let Some(file) = jwt.and_then(JwtConfig::file) {
+            match read_text(file).and_then(|text| Ok(KeySet::parse(&text)?)) {
+                Ok(keys) => policy.file_keys = Arc::new(keys),
+                Err(error) => errors.push(file_error(file, error)),
+            }
+        }
+        // Files with errors are read again and again.
+        if let Some(file) = files.rules.as_ref().filter(|_| errors.is_empty()) {
+            for warning in policy.rules.warnings() {
                 warn!("{}:{warning}", file.display());
             }
-            io::Result::Ok(rules)
-        });
-        let tokens = files.tokens.as_deref().map(|file| parse_file(file, Tokens::parse)).transpose()?;
-        let keys = jwt.and_then(JwtConfig::file).map(|file| {
-            let text = read_text(file).map_err(|error| file_error(file, error))?;
-            KeySet::parse(&text).map_err(|error| file_error(file, error))
-        });
-        Ok(Self {
-            rules: rules.transpose()?.unwrap_or_default(),
-            tokens: tokens.unwrap_or_default(),
-            jwt: jwt.cloned(),
-            file_keys: Arc::new(keys.transpose()?.unwrap_or_default()),
-        })
+        }
+        policy
     }
 
     /// Finds the subject of a static token or a JWT.
@@ -208,8 +236,21 @@ impl Policy {
     }
 }
 
-/// Parses a file, and reports errors as `FILE:LINE:COLUMN: message`.
-fn parse_file<T>(file: &Path, parse: impl Fn(&str) -> Result<T, ParseError>) -> io::Result<T> {
-    let text = read_text(file).map_err(|error| file_error(file, error))?;
-    parse(&text).map_err(|error| io::Error::other(format!("{}:{error}", file.display())))
+/// Parses the valid lines of a file. Adds its first error to `errors`, as `FILE:LINE:COLUMN: message`.
+fn read_valid_lines<T>(file: &Path, parse: impl Fn(&str) -> (T, Vec<ParseError>), errors: &mut Vec<io::Error>) -> T {
+    let (text, unreadable) = match fs::read(file) {
+        Ok(bytes) => decode_valid_lines(&bytes),
+        Err(error) => (String::new(), Some(error)),
+    };
+    let (value, invalid) = parse(&text);
+    match (unreadable, invalid.as_slice()) {
+        (Some(error), _) => errors.push(file_error(file, error)),
+        (None, []) => {}
+        (None, [only]) => errors.push(io::Error::other(format!("{}:{only}", file.display()))),
+        (None, [first, others @ ..]) => {
+            let others = counted(others.len(), "more line is", "more lines are");
+            errors.push(io::Error::other(format!("{}:{first}; {others} invalid", file.display())));
+        }
+    }
+    value
 }

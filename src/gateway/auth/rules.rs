@@ -83,20 +83,23 @@ impl Rules {
     /// # Errors
     /// The first syntax error.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
-        Self::parse_normalized(text, str::to_owned)
+        let (rules, errors) = Self::parse_valid_lines(text, str::to_owned);
+        errors.into_iter().next().map_or(Ok(rules), Err)
     }
 
-    pub(super) fn parse_normalized(text: &str, normalize: impl Fn(&str) -> String) -> Result<Self, ParseError> {
+    /// Returns the rules of the valid lines, and the errors of the others. Leaving a line out can only take rights away.
+    pub(super) fn parse_valid_lines(text: &str, normalize: impl Fn(&str) -> String) -> (Self, Vec<ParseError>) {
         let mut rules = Self::default();
+        let mut errors = Vec::new();
         for line in lines(text) {
             let number = line.number();
             let words = line.words();
-            match statement::parse(&words, &mut rules.warnings)? {
-                Some(Statement::Group { name, members }) => {
+            match statement::parse(&words, &mut rules.warnings) {
+                Ok(Some(Statement::Group { name, members })) => {
                     let members = members.iter().map(|member| WildMatch::new(&member.text));
                     rules.groups.entry(name.to_owned()).or_default().extend(members);
                 }
-                Some(Statement::Grant { who, rights, keys }) => {
+                Ok(Some(Statement::Grant { who, rights, keys })) => {
                     let mut patterns: Vec<_> =
                         keys.iter().flat_map(|key| [key.text.clone(), normalize(&key.text)]).collect();
                     patterns.dedup();
@@ -109,10 +112,11 @@ impl Rules {
                     };
                     rules.lines.extend(who.iter().map(grant));
                 }
-                None => {}
+                Ok(None) => {}
+                Err(error) => errors.push(error),
             }
         }
-        Ok(rules)
+        (rules, errors)
     }
 
     /// Returns the places that are valid syntax but probably mistakes, such as `update` in `alice read update docs/*`.

@@ -24,8 +24,10 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{
     ContentType, RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    crypto::CryptoProvider,
+    pki_types::{CertificateDer, Der, PrivateKeyDer, TrustAnchor, UnixTime, pem::PemObject},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -62,6 +64,8 @@ pub struct Certificate(Arc<Reloadable<TlsConfig>>);
 
 struct TlsConfig {
     server: Arc<ServerConfig>,
+    /// The chain and the key inside `server`, which stay if their files become invalid.
+    identity: Arc<CertifiedKey>,
     /// The verifier inside `server`, to check open connections again after a reload.
     clients: Arc<dyn ClientCertVerifier>,
     expiries: Vec<Expiries>,
@@ -98,18 +102,19 @@ impl Certificate {
         let key = key.to_owned();
         let files =
             [Some(&chain), Some(&key), clients.authorities()].into_iter().flatten().cloned().collect::<Vec<_>>();
-        let read = Reloadable::new(files, move || config(&chain, &key, &clients));
+        let read = Reloadable::new(files, move |previous, errors| config(&chain, &key, &clients, previous, errors));
         read.map(|read| Self(Arc::new(read)))
     }
 
     /// Reloads the files when they change. Never returns. Open connections continue, unless their client's CA was
-    /// removed. Invalid content is logged and ignored.
+    /// removed. After an invalid chain or key, the previous ones stay. A CA that cannot be read is no longer trusted.
     pub async fn follow(&self) {
         self.0.follow().await;
     }
 
-    /// Keeps the node informed of when the certificates in use expire.
-    pub(crate) async fn report_expiries(&self, node: &Client) -> Infallible {
+    /// Keeps the node informed of unusable files, and of when the certificates in use expire.
+    pub(crate) async fn report_to(&self, node: &Client) -> Infallible {
+        node.shared().lifecycle.access_files.monitor(&self.0.problems);
         loop {
             node.shared().lifecycle.certificates.replace_all(self.0.current.load().expiries.clone());
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -117,39 +122,99 @@ impl Certificate {
     }
 }
 
-fn config(chain_file: &Path, key: &Path, clients: &ClientCertificate) -> io::Result<TlsConfig> {
-    let chain = certificates(chain_file)?;
-    let mut expiries = vec![Expiries { kind: CertificateKind::Https, times: expiry_times(&chain) }];
-    let pem = read_pem(key).map_err(|error| file_error(key, error))?;
-    let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| file_error(key, error))?;
+/// Reads the files. The gateway's own certificate and its clients' CAs are independent, so that an error in one keeps no
+/// removed CA trusted.
+fn config(
+    chain: &Path,
+    key: &Path,
+    clients: &ClientCertificate,
+    previous: Option<&TlsConfig>,
+    errors: &mut Vec<io::Error>,
+) -> io::Result<TlsConfig> {
     let crypto = Arc::new(crate::util::crypto::provider());
-    let config = ServerConfig::builder_with_provider(crypto.clone()).with_safe_default_protocol_versions();
-    let config = config.map_err(io::Error::other)?;
-    let clients = match clients.authorities() {
+    let identity = match (read_identity(chain, key, &crypto), previous) {
+        (Ok(identity), _) => Arc::new(identity),
+        (Err(error), Some(previous)) => {
+            errors.push(error);
+            previous.identity.clone()
+        }
+        (Err(error), None) => return Err(error),
+    };
+    let mut expiries = vec![Expiries { kind: CertificateKind::Https, times: expiry_times(&identity.cert) }];
+    let verifier = match clients.authorities() {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(file) => {
-            let mut authorities = RootCertStore::empty();
-            let certificates = certificates(file)?;
-            expiries.push(Expiries { kind: CertificateKind::ClientCa, times: expiry_times(&certificates) });
-            authorities.add_parsable_certificates(certificates);
-            let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), crypto);
-            if matches!(clients, ClientCertificate::Accepted(_)) {
-                verifier = verifier.allow_unauthenticated();
-            }
-            verifier.build().map_err(|error| file_error(file, error))?
+            let authorities = read_authorities(file, errors);
+            expiries.push(Expiries { kind: CertificateKind::ClientCa, times: expiry_times(&authorities) });
+            client_verifier(authorities, clients, crypto.clone())?
         }
     };
-    let config = config.with_client_cert_verifier(clients.clone());
-    let mut config = config.with_single_cert(chain, key).map_err(|error| file_error(chain_file, error))?;
+    let config = ServerConfig::builder_with_provider(crypto).with_safe_default_protocol_versions();
+    let config = config.map_err(io::Error::other)?.with_client_cert_verifier(verifier.clone());
+    let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(TlsConfig { server: Arc::new(config), clients, expiries })
+    Ok(TlsConfig { server: Arc::new(config), identity, clients: verifier, expiries })
 }
 
-fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let pem = read_pem(file).map_err(|error| file_error(file, error))?;
-    let read: Result<_, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let read: Vec<_> = read.map_err(|error| file_error(file, error))?;
-    if read.is_empty() { Err(file_error(file, "no certificate found")) } else { Ok(read) }
+fn read_identity(chain_file: &Path, key_file: &Path, crypto: &CryptoProvider) -> io::Result<CertifiedKey> {
+    let pem = read_pem(chain_file).map_err(|error| file_error(chain_file, error))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let chain = chain.map_err(|error| file_error(chain_file, error))?;
+    if chain.is_empty() {
+        return Err(file_error(chain_file, "no certificate found"));
+    }
+    let pem = read_pem(key_file).map_err(|error| file_error(key_file, error))?;
+    let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| file_error(key_file, error))?;
+    CertifiedKey::from_der(chain, key, crypto).map_err(|error| file_error(chain_file, error))
+}
+
+/// Returns the usable CA certificates of a file. Adds an error if it has none, or has a damaged one.
+fn read_authorities(file: &Path, errors: &mut Vec<io::Error>) -> Vec<CertificateDer<'static>> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    let pem = match read_pem(file) {
+        Ok(pem) => format!("\n{}", String::from_utf8_lossy(&pem)),
+        Err(error) => {
+            errors.push(file_error(file, error));
+            return Vec::new();
+        }
+    };
+    let mut authorities = Vec::new();
+    let mut damage = None;
+    // Each by itself, because the parser stops at the first error.
+    for section in pem.split(&format!("\n{BEGIN}")).skip(1) {
+        match CertificateDer::from_pem_slice(format!("{BEGIN}{section}").as_bytes()) {
+            Ok(certificate) if RootCertStore::empty().add(certificate.clone()).is_ok() => authorities.push(certificate),
+            Ok(_) => {}
+            Err(error) => damage = Some(file_error(file, error)),
+        }
+    }
+    errors.extend(damage.or_else(|| authorities.is_empty().then(|| file_error(file, "no certificate found"))));
+    authorities
+}
+
+fn client_verifier(
+    authorities: Vec<CertificateDer<'static>>,
+    clients: &ClientCertificate,
+    crypto: Arc<CryptoProvider>,
+) -> io::Result<Arc<dyn ClientCertVerifier>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities);
+    let subjects = roots.subjects();
+    if roots.is_empty() {
+        // rustls demands a CA. One without a key verifies no signature.
+        let nothing = Der::from_slice(&[]);
+        roots.roots.push(TrustAnchor {
+            subject: nothing.clone(),
+            subject_public_key_info: nothing,
+            name_constraints: None,
+        });
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto);
+    let mut verifier = verifier.clear_root_hint_subjects().add_root_hint_subjects(subjects);
+    if matches!(clients, ClientCertificate::Accepted(_)) {
+        verifier = verifier.allow_unauthenticated();
+    }
+    verifier.build().map_err(io::Error::other)
 }
 
 /// A listener whose connections have finished their handshakes.
@@ -343,6 +408,31 @@ mod tests {
         let config = config.with_safe_default_protocol_versions().unwrap();
         let connector = TlsConnector::from(Arc::new(config.with_root_certificates(known).with_no_client_auth()));
         (Certificate::read(&chain, &key, ClientCertificate::NotAsked).unwrap(), connector)
+    }
+
+    #[test]
+    fn a_removed_ca_is_not_trusted_whatever_else_is_wrong() {
+        let folder = tempfile::tempdir().unwrap();
+        self_signed(folder.path());
+        let [chain, key, authorities] = ["cert.pem", "key.pem", "ca.pem"].map(|name| folder.path().join(name));
+        let [kept, removed] =
+            ["a", "b"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert);
+        std::fs::write(&authorities, kept.pem() + &removed.pem()).unwrap();
+        let files = Certificate::read(&chain, &key, ClientCertificate::Demanded(authorities.clone())).unwrap().0;
+        let trusted = || {
+            let clients = files.current.load().clients.clone();
+            assert!(clients.client_auth_mandatory());
+            [&kept, &removed].map(|client| clients.verify_client_cert(client.der(), &[], UnixTime::now()).is_ok())
+        };
+        assert_eq!(trusted(), [true, true]);
+
+        std::fs::write(&key, "no key").unwrap();
+        std::fs::write(&authorities, format!("-----BEGIN CERTIFICATE-----\n!\n{}", kept.pem())).unwrap();
+        files.reload().unwrap_err();
+        assert_eq!((trusted(), files.problems.load().len()), ([true, false], 2));
+        std::fs::remove_file(&authorities).unwrap();
+        files.reload().unwrap_err();
+        assert_eq!(trusted(), [false, false]);
     }
 
     #[tokio::test]
