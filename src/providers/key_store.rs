@@ -9,6 +9,8 @@
 //! A key directory is written and synced in a staging area, then published by one `rename`, so neither a crash nor a
 //! reader sees half of it. With hashed names, a key never becomes a path, `a` and `a/b` do not conflict, and entries
 //! spread over many directories.
+//!
+//! `held` marks a directory as a store. Without it, files in the other folders are somebody else's, and are never deleted.
 
 use std::{
     ffi::OsStr,
@@ -33,6 +35,9 @@ use crate::{
 
 /// The file that records which key a directory holds.
 pub(crate) const KEY_FILE: &str = "datad-key";
+
+/// The folders that are emptied at startup. `journal` is that of the files provider.
+const SWEPT: [&str; 3] = ["tmp", "trash", "journal"];
 
 /// When listing keys: the directories per blocking task, and the number of concurrent tasks.
 const DIRS_PER_TASK: usize = 64;
@@ -61,14 +66,21 @@ impl KeyStore {
     }
 
     /// Opens or creates the directory, and deletes what a crash left behind. Blocks.
+    ///
+    /// # Errors
+    /// The directory is not a store, and has files that a store would delete. Nothing has changed then.
     #[expect(clippy::disallowed_methods, reason = "staging directories need names that differ between runs")]
     pub(crate) fn open_on(root: &Path, durable: Durable) -> io::Result<Self> {
+        if !durable.exists(&root.join("held"))? {
+            check_unused(&durable, root)?;
+        }
+        // First, so that no crash leaves files of a store without it.
+        durable.create_folder(&root.join("held"))?;
         for name in ["tmp", "trash"] {
             let dir = root.join(name);
             remove_tree(&durable, &dir)?;
             durable.create_folder(&dir)?;
         }
-        durable.create_folder(&root.join("held"))?;
         let root = durable.system().resolve(root)?;
         let durable = durable.below(&root);
         Ok(Self { root, durable, run: hex::encode(rand::random::<[u8; 8]>()), next_id: AtomicU64::new(0) })
@@ -190,7 +202,7 @@ impl KeyStore {
     pub(crate) async fn capacity(&self) -> io::Result<Capacity> {
         let root = self.root.clone();
         let measured = self.durable.run(move |durable| {
-            for folder in ["tmp", "trash", "held"].map(|name| root.join(name)) {
+            for folder in ["held", "tmp", "trash"].map(|name| root.join(name)) {
                 if !durable.exists(&folder)? {
                     durable.create_folder(&folder)?;
                 }
@@ -246,6 +258,28 @@ impl KeyStore {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.root.join(place).join(format!("{}-{number}", self.run))
     }
+}
+
+/// Fails if a directory that is about to become a store has files that a store would take for its leftovers. Blocks.
+fn check_unused(durable: &Durable, root: &Path) -> io::Result<()> {
+    for folder in SWEPT.map(|name| root.join(name)) {
+        let entries = if durable.exists(&folder)? { durable.system().list(&folder)? } else { Vec::new() };
+        if entries.iter().any(|entry| !is_own_name(entry.name.as_ref())) {
+            return Err(io::Error::other(format!(
+                "{} has files that a node would delete, and no folder `held` beside it shows that they are a node's; \
+                 choose an empty data folder, or move those files",
+                folder.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Recognizes the names of temporary files and journal segments, which outlast `held` if that is deleted under a node.
+fn is_own_name(name: &OsStr) -> bool {
+    let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let parts = name.to_str().and_then(|name| name.split_once('-'));
+    parts.is_some_and(|(first, second)| first.len() == 16 && is_hex(first) && is_hex(second))
 }
 
 /// Returns the disk usage at `path`, excluding space reserved for root.
@@ -400,6 +434,29 @@ mod tests {
         let store = KeyStore::open(dir.path()).unwrap();
         assert_eq!(fs::read_dir(dir.path().join("tmp")).unwrap().count(), 0);
         assert!(store.holds(&key("a"), KEY_FILE).await.unwrap());
+    }
+
+    #[test]
+    fn a_folder_with_foreign_files_is_refused_and_left_alone() {
+        for name in SWEPT {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join(name).join("notes");
+            fs::create_dir(dir.path().join(name)).unwrap();
+            fs::write(&file, "mine").unwrap();
+            let error = KeyStore::open(dir.path()).unwrap_err().to_string();
+            assert!(error.contains(&dir.path().join(name).display().to_string()), "{error}");
+            assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+            fs::remove_file(&file).unwrap();
+            KeyStore::open(dir.path()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_store_that_has_lost_its_keys_opens_despite_its_leftovers() {
+        let dir = tempfile::tempdir().unwrap();
+        std::mem::forget(built(&KeyStore::open(dir.path()).unwrap(), "half"));
+        fs::remove_dir(dir.path().join("held")).unwrap();
+        KeyStore::open(dir.path()).unwrap();
     }
 
     #[tokio::test]
