@@ -27,6 +27,14 @@ fn line_at(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
+/// Returns the 1-based line of an entry in the table of a setting.
+pub(super) fn line_of_entry(text: &str, name: &str, entry: &str) -> Option<usize> {
+    let table = DeTable::parse(text).ok()?;
+    let (_, entries) = table.get_ref().iter().find(|(key, _)| key.get_ref() == name)?;
+    let key = entries.get_ref().as_table()?.keys().find(|key| key.get_ref() == entry)?;
+    Some(line_at(text, key.span().start))
+}
+
 /// Returns the 1-based line of a setting.
 pub(super) fn line_of(text: &str, name: &str) -> Option<usize> {
     let table = DeTable::parse(text).ok()?;

@@ -7,7 +7,7 @@ use datad_gossip::syntax::parse_duration;
 use serde::Serialize;
 use toml::{Table, Value};
 
-use super::values::{has_type, is_list};
+use super::values::{has_type, is_by_prefix, is_list};
 
 /// Converts `value` to the form in which `Flags`, whose command is `flags`, serializes `option`.
 ///
@@ -21,7 +21,7 @@ pub(super) fn normalize<Flags: FromArgMatches + Serialize>(
     let is_text = has_type::<String>(option) || has_type::<PathBuf>(option);
     let parse = |texts: &[String]| parse_flag::<Flags>(flags, option, texts);
     match value {
-        Value::Table(entries) if is_list(option) && !is_text => {
+        Value::Table(entries) if is_by_prefix(option) => {
             let (tables, scalars): (Table, Table) = entries.into_iter().partition(|(_, value)| value.is_table());
             let pairs: Vec<_> = scalars.iter().map(|(prefix, value)| format!("{prefix}={}", text_of(value))).collect();
             // A prefix may contain a comma.

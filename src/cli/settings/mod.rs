@@ -14,7 +14,7 @@
 //! | `aliases` | alternative names of settings |
 //! | `values`, `address` | the parsers of sizes, shares, booleans, lists and addresses |
 //! | `file_values` | applies those parsers to the file |
-//! | `unknown` | mistyped names |
+//! | `unknown` | mistyped and misplaced names |
 //! | `error_line` | locates an invalid setting in the file |
 //! | `schema` | the file's JSON schema |
 
@@ -118,6 +118,11 @@ impl Sources {
             None => Failure::Usage(describe(error)),
         };
         let options = options();
+        for (name, value) in &table {
+            if let Some((prefix, message)) = unknown::misplaced(name, value, &options) {
+                return Err(at_line(error_line::line_of_entry(&text, name, prefix), &anyhow::Error::msg(message)));
+            }
+        }
         let normalize = |(name, value): (String, toml::Value)| match normalized(&options, &name, value) {
             Ok(value) => Ok((name, value)),
             Err(error) => Err(at_line(error_line::line_of(&text, &name), &error)),
@@ -173,6 +178,9 @@ impl Overrides {
         }
         merged.extend(overrides);
         for (name, value) in &mut merged {
+            if let Some((_, message)) = unknown::misplaced(name, value, &options) {
+                anyhow::bail!(message);
+            }
             if let toml::Value::Array(items) = value {
                 values::clean_list(name, items)?;
             }
@@ -404,6 +412,25 @@ mod tests {
         let Err(Failure::Usage(message)) = read(&["--updaters", "0"], "weight = 1") else { panic!("accepted") };
         assert!(!message.contains("file.toml"), "{message}");
         assert!(read(&["--updaters", "1"], "updaters = 0").is_ok(), "the flag replaces it");
+    }
+
+    #[test]
+    fn a_setting_below_a_table_is_an_error() {
+        for table in ["refresh", "prefix_replicas", "prefix-replicas", "origin_limits", "upstreams"] {
+            for line in ["replicas = 3", "repair-delay = '1m'", "auth = 'tokens'", "log = 0", "mirror.npm.url = 'a'"] {
+                let Err(Failure::Usage(message)) = read(&[], &format!("weight = 1\n[{table}]\n\n{line}")) else {
+                    panic!("[{table}] has accepted {line}")
+                };
+                assert!(message.contains("file.toml:4: ") && message.contains("is a setting"), "{message}");
+            }
+        }
+        for table in
+            ["refresh.'a/'", "origin_limits.'a/'", "mirror", "mirror.npm", "git_origin", "cache_rule", "profile"]
+        {
+            assert!(read(&[], &format!("[{table}]\nreplicas = 3")).is_err(), "{table}");
+        }
+        assert!(read(&["--refresh", "files=1h"], "").is_err() && read(&[], "refresh = 'files=1h'").is_err());
+        assert!(read(&["--refresh", "files/=1h"], "[prefix_replicas]\n'replicas/' = 3\nnpm = 3").is_ok());
     }
 
     /// Validates `value` against the subset of JSON Schema that the settings use.

@@ -1,8 +1,8 @@
-//! Reports mistyped names of settings and environment variables.
+//! Reports mistyped and misplaced names of settings and environment variables.
 
 use clap::{Arg, Command, error::ContextKind};
 
-use super::aliases;
+use super::{aliases, values::is_by_prefix};
 use crate::cli::features;
 
 /// Variables that others set: a node for its `--exec` program, and Kubernetes for each service.
@@ -22,6 +22,19 @@ pub(super) fn setting(name: &str, value: &toml::Value, options: &Command) -> Str
         Some(nearest) => format!("unknown setting `{name}`; did you mean `{nearest}`?"),
         None => format!("unknown setting `{name}`; `datad-gossip serve --help` lists all settings"),
     }
+}
+
+/// Finds a prefix in the table of the setting `name` that is itself the name of a setting. Returns it with the error message.
+///
+/// TOML puts every line below `[refresh]` into that table, so a setting that is appended to the file ends up there.
+pub(super) fn misplaced<'v>(name: &str, value: &'v toml::Value, options: &Command) -> Option<(&'v str, String)> {
+    aliases::find(options, name).filter(|option| is_by_prefix(option))?;
+    let prefix = value.as_table()?.keys().find(|prefix| aliases::find(options, prefix).is_some())?;
+    let message = format!(
+        "`{prefix}` is a setting, but `{name}` would take it for a key prefix; in a file, move it above the first \
+         [table], and for the keys below a folder of that name, write \"{prefix}/\""
+    );
+    Some((prefix, message))
 }
 
 /// Returns a warning for each `DATAD_*` variable that no command reads. Values are left out, since they may be secret.

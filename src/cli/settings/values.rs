@@ -1,6 +1,6 @@
 //! The syntax of values. An option's type selects its parser, so all options of all commands accept the same forms.
 
-use std::{any::TypeId, net::SocketAddr};
+use std::{any::TypeId, net::SocketAddr, path::PathBuf};
 
 use clap::{Arg, ArgAction, Command, builder::BoolishValueParser};
 
@@ -25,6 +25,11 @@ pub(super) fn has_type<T: 'static>(option: &Arg) -> bool {
 
 pub(super) fn is_list(option: &Arg) -> bool {
     matches!(option.get_action(), ArgAction::Append)
+}
+
+/// Returns whether the option has a value for each key prefix, which makes it a table in the file.
+pub(super) fn is_by_prefix(option: &Arg) -> bool {
+    is_list(option) && !has_type::<String>(option) && !has_type::<PathBuf>(option)
 }
 
 pub(super) fn is_size(option: &Arg) -> bool {
