@@ -3,7 +3,7 @@
 use std::{
     convert::Infallible,
     future, io,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -15,12 +15,14 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioIo},
 };
+use percent_encoding::percent_decode_str;
 use tokio::net::UnixStream;
 use tower::{BoxError, Service, ServiceExt, service_fn, util::BoxCloneSyncService};
 use tower_http::services::ServeDir;
 
 use super::config::ExecError;
 use crate::{
+    fs::blocking,
     hop,
     key::Key,
     provider::{Body, ServeError, body, full},
@@ -67,7 +69,11 @@ impl Data {
     pub(super) async fn respond(&self, request: Request<Body>) -> Result<Response<Body>, ServeError> {
         match self {
             Self::Folder(_) if is_hidden(request.uri()) => Ok(not_found()),
-            Self::Folder(folder) => Ok(serve_file(folder, request).await?),
+            Self::Folder(folder) => {
+                let (leaves, response) =
+                    tokio::join!(leaves_folder(folder, request.uri().clone()), serve_file(folder, request));
+                Ok(if leaves? { outside() } else { response? })
+            }
             Self::Server { send, base } => {
                 let (mut parts, content) = request.into_parts();
                 let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -95,6 +101,28 @@ async fn serve_file(folder: &Path, request: Request<Body>) -> io::Result<Respons
     // It is made of the file's time and size, which do not prove that another holder has the same bytes.
     response.headers_mut().remove(header::ETAG);
     Ok(response.map(body))
+}
+
+/// Returns whether a symbolic link leads `uri` out of `folder`. A program that unpacks an archive may store any link, such as
+/// one to the node's admin token.
+async fn leaves_folder(folder: &Path, uri: Uri) -> io::Result<bool> {
+    let folder = folder.to_owned();
+    blocking(move || {
+        let path = percent_decode_str(uri.path()).decode_utf8_lossy();
+        let names = Path::new(&*path).components().filter(|name| matches!(name, Component::Normal(_)));
+        match folder.join(PathBuf::from_iter(names)).canonicalize() {
+            Ok(target) => Ok(!target.starts_with(&folder) && !target.starts_with(folder.canonicalize()?)),
+            // Then it cannot be opened either.
+            Err(_) => Ok(false),
+        }
+    })
+    .await
+}
+
+fn outside() -> Response<Body> {
+    let mut response = Response::new(full("a symbolic link leads out of the data folder\n"));
+    *response.status_mut() = StatusCode::FORBIDDEN;
+    response
 }
 
 /// Returns whether a component begins with a dot. Such names are private to the program, for example unfinished

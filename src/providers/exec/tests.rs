@@ -97,6 +97,20 @@ async fn a_file_has_no_etag_that_another_holder_could_share_for_other_bytes() {
 }
 
 #[tokio::test]
+async fn a_link_is_followed_only_within_the_data_folder() {
+    let folder = Folder::new();
+    let exec = folder.open("n1", KEEPER, |_| ());
+    exec.update(&key("k"), alone()).await.unwrap();
+    for (link, target) in [("n1/inside", "k"), ("n1/file", "../origin/k"), ("n1/folder", "../origin")] {
+        std::os::unix::fs::symlink(target, folder.path(link)).unwrap();
+    }
+    assert_eq!(get(&exec, "/inside").await.unwrap().1, "value");
+    for path in ["/file", "/folder/k"] {
+        assert_eq!(get(&exec, path).await.unwrap().0, StatusCode::FORBIDDEN, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_program_copies_from_a_node_that_has_the_key() {
     let folder = Folder::new();
     let one = folder.open("n1", KEEPER, |_| ());
