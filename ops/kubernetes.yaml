@@ -88,6 +88,7 @@ spec:
             - --host-name=datad-gossip,datad-gossip.$(NAMESPACE),datad-gossip.$(NAMESPACE).svc,datad-gossip.$(NAMESPACE).svc.cluster.local
             - --cluster-key-file=/secrets/cluster.key
             - --shutdown-timeout=2m
+            # With credentials for an origin, which includes ssh and S3, the pods start only if --auth is set too.
             - --git=https://{key}.git
           env:
             - name: NAME

@@ -67,6 +67,7 @@ serviceAccount:
 
 tokens:
   # A Secret with the files `rules` and `tokens`; see docs/security.md. Without it, anyone who can connect can read all data.
+  # With credentials for an origin, which includes ssh and S3, the chart needs it, or --auth in extraArgs.
   secret: ""
 
 tls:

@@ -4,8 +4,9 @@
 //! | --- | --- |
 //! | `settings`, `provider`, `auth`, `key_patterns`, `etcd` | node settings, from flags, environment variables and a file |
 //! | `setup`, `reload` | validates the settings, and applies changes to a running node |
+//! | `exposure` | refuses credentials for origins at a public address without `--auth` |
 //! | `serve`, `service` | runs one node in this process; systemd notifications |
-//! | `admin`, `secret` | the admin token and socket; secret files |
+//! | `admin`, `secret`, `gateway_secrets` | the admin token and socket; secret files, and changes of them |
 //! | `dev`, `child`, `hints`, `running` | a local cluster with one process per node, and its discovery by other commands |
 //! | `lifeline` | supervises a subprocess so that it cannot outlive the node |
 //! | `endpoint`, `stream`, `clusters`, `ask`, `table`, `progress` | the admin API client, and output formatting |
@@ -40,8 +41,10 @@ mod endpoint;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod events;
+mod exposure;
 mod failure;
 mod features;
+mod gateway_secrets;
 mod git_options;
 mod help;
 mod hints;

@@ -262,6 +262,11 @@ impl Upstream {
         }
     }
 
+    /// Returns whether `--origin-credentials` has any for a host.
+    pub(crate) fn has_credentials(&self) -> bool {
+        !self.credentials.hosts_except(&[]).is_empty()
+    }
+
     /// Replaces the credentials of the running provider with those of `other`.
     pub(crate) fn take_credentials(&self, other: &Self) {
         self.credentials.replace(&other.credentials);

@@ -11,7 +11,7 @@ use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     pin::pin,
     time::Duration,
 };
@@ -35,9 +35,11 @@ use super::{
     admin,
     auth::Whose,
     failure::Failure,
+    gateway_secrets::GatewaySecrets,
     limits,
     log::LogFilter,
-    output, provider,
+    output,
+    provider::{self, Origin},
     reload::{self, Reloader, Running},
     secret, service,
     settings::{Settings, Sources},
@@ -152,7 +154,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     log.follow(plan.log.as_deref()).map_err(Failure::Usage)?;
     let mut signals = Signals::new().context("cannot listen for signals")?;
     let _lock = lock(&plan.data)?;
-    make_private(&plan.data)?;
+    make_private(&plan)?;
     let secrets = plan.secrets()?;
     let access_log = plan.open_access_log()?;
     let started = reload::table(&settings)?;
@@ -168,6 +170,8 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     let gateway = gateway(&plan, &node, watchdog, access_log.clone()).control(reloader.clone()).build();
     let running = Running {
         gateway: gateway.clone(),
+        secrets: GatewaySecrets::new(gateway.clone()),
+        exposure: plan.exposure,
         node: node.client(),
         allow: plan.allow.clone(),
         upstream: plan.upstream.clone(),
@@ -180,7 +184,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
     let hangups = signals.hangups.clone();
     let reloads = AbortOnDropHandle::new(tokio::spawn(async move {
         let rights = OptionFuture::from(rights.as_ref().map(Rights::follow));
-        tokio::join!(reloader.reload_on(hangups), reloader.follow_credentials(), rights);
+        tokio::join!(reloader.reload_on(hangups), reloader.follow_credentials(), reloader.follow_secrets(), rights);
     }));
     let admin_server = tokio::spawn(DataFolder::serve(plan.data.clone(), gateway.clone(), socket, stop.clone()));
     let mut serving = tokio::spawn(serve_clients(gateway, listener, plan.certificate.clone(), stop.clone()));
@@ -226,8 +230,14 @@ async fn serve_clients(
 }
 
 /// Makes the node's folders private. An earlier release or a volume mount may have opened them up.
-fn make_private(data: &Path) -> anyhow::Result<()> {
-    for folder in ["node", "git", "files", "exec"].map(|name| data.join(name)) {
+fn make_private(plan: &Plan) -> anyhow::Result<()> {
+    let mut folders = vec![plan.data.join("node")];
+    // Without `held`, a folder of that name is the user's.
+    folders.extend(["git", "files"].map(|name| plan.data.join(name)).into_iter().filter(|it| it.join("held").exists()));
+    if plan.origin.sources().into_iter().any(|source| matches!(source, Origin::Exec { .. })) {
+        folders.push(plan.data.join("exec"));
+    }
+    for folder in folders {
         match fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).with_context(|| format!("cannot restrict the permissions of {}", folder.display()));

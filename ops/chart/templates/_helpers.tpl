@@ -141,9 +141,48 @@ capabilities: { drop: [ALL] }
   {{- end }}
 {{- end }}
 
+{{/*
+Rejects credentials for origins in pods that anyone may read from, as a node would at its start. Variables from extraEnvFrom
+and config files are not visible here.
+*/}}
+{{- define "datad.validateCredentials" }}
+  {{- $extra := include "datad.extraSettings" . | fromJsonArray }}
+  {{- $isStated := .Values.tokens.secret }}
+  {{- range list "--auth" "DATAD_AUTH" "--http-tls-client-ca" "DATAD_HTTP_TLS_CLIENT_CA" }}
+    {{- $isStated = or $isStated (has . $extra) }}
+  {{- end }}
+  {{- $urls := append (.Values.sources.mirrors | default list) (.Values.sources.git | default "") }}
+  {{- $flag := "" }}
+  {{- range .Values.extraArgs }}
+    {{- if hasPrefix "--" . }}
+      {{- $flag = splitList "=" . | first }}
+    {{- end }}
+    {{- if has $flag (list "--git" "--git-origin" "--files" "--mirror") }}
+      {{- $urls = append $urls . }}
+    {{- end }}
+  {{- end }}
+  {{- $signs := true }}
+  {{- range .Values.extraEnv }}
+    {{- $value := include "datad.text" .value }}
+    {{- if has .name (list "DATAD_GIT" "DATAD_GIT_ORIGIN" "DATAD_FILES" "DATAD_MIRROR") }}
+      {{- $urls = append $urls $value }}
+    {{- else if and (eq .name "AWS_SKIP_SIGNATURE") (has (lower $value) (list "1" "true" "on" "yes" "y")) }}
+      {{- $signs = false }}
+    {{- end }}
+  {{- end }}
+  {{- $hasCredentials := or .Values.sources.credentialsSecret (has "--origin-credentials" $extra) (has "DATAD_ORIGIN_CREDENTIALS" $extra) }}
+  {{- range $urls }}
+    {{- $hasCredentials = or $hasCredentials (regexMatch "(?i)ssh://|://[^/ ]*@|https?://[^/ ]*/t/" .) (and $signs (regexMatch "(?i)s3a?://" .)) }}
+  {{- end }}
+  {{- if and $hasCredentials (not $isStated) }}
+    {{- fail "the pods have credentials for an origin, so anyone who can connect could read private data; set tokens.secret, or add --auth=none to extraArgs if that is intended" }}
+  {{- end }}
+{{- end }}
+
 {{/* Rejects values that would give a broken cluster or an open proxy. */}}
 {{- define "datad.validate" }}
   {{- include "datad.validateExtraArgs" . }}
+  {{- include "datad.validateCredentials" . }}
   {{- $sources := .Values.sources }}
   {{- if not (or $sources.git $sources.mirrors) }}
     {{- fail "no source is set; set sources.git, such as https://github.com/{key}.git, or sources.mirrors" }}
