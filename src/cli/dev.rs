@@ -12,12 +12,13 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use clap::Args;
-use datad_gossip::ClusterKey;
+use clap::{Args, ValueEnum};
+use datad_gossip::{ClusterKey, syntax::read_text};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
     admin,
+    auth::Auth,
     child::{self, ChildEvent, Stop},
     failure::Failure,
     hints,
@@ -47,6 +48,9 @@ pub(crate) struct DevOptions {
     /// Number of replicas of each key, 1 to 8
     #[arg(long, env = "DATAD_REPLICAS", value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=8))]
     replicas: u8,
+    /// How clients authenticate. A node with credentials for an origin needs it to listen beyond loopback [default: none]
+    #[arg(long, env = "DATAD_AUTH", value_name = "MODE")]
+    auth: Option<Auth>,
     #[command(flatten)]
     provider: ProviderOptions,
 }
@@ -125,9 +129,12 @@ fn folder(wanted: Option<&Path>) -> anyhow::Result<(PathBuf, Option<tempfile::Te
     Ok((wanted.to_owned(), None))
 }
 
-/// Writes a fresh cluster key that only this user can read.
+/// Writes a fresh cluster key that only this user can read, unless the folder has one. That may be a real cluster's.
 fn write_key(folder: &Path) -> anyhow::Result<PathBuf> {
     let path = folder.join("cluster.key");
+    if read_text(&path).is_ok_and(|text| ClusterKey::parse(&text).is_ok()) {
+        return Ok(path);
+    }
     let write = || {
         let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
         file.set_permissions(fs::Permissions::from_mode(0o600))?;
@@ -244,6 +251,8 @@ impl Cluster<'_> {
             format!("--log-format={}", self.log.log_format.name()),
             "--exit-with-stdin".to_owned(),
         ];
+        let auth = self.options.auth.and_then(|auth| auth.to_possible_value());
+        arguments.extend(auth.map(|auth| format!("--auth={}", auth.get_name())));
         // Defaults for one machine and short waits.
         for (option, value) in [("profile", "local"), ("repair-delay", "10s")] {
             let variable = format!("DATAD_{}", option.to_uppercase().replace('-', "_"));
@@ -297,6 +306,8 @@ mod tests {
         fs::write(folder.path().join("cluster.key"), "x".repeat(100)).unwrap();
         let path = write_key(folder.path()).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(ClusterKey::parse(&fs::read_to_string(path).unwrap()).is_ok());
+        let key = fs::read_to_string(path).unwrap();
+        assert!(ClusterKey::parse(&key).is_ok());
+        assert_eq!(fs::read_to_string(write_key(folder.path()).unwrap()).unwrap(), key, "a key is never replaced");
     }
 }

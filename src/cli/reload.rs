@@ -1,7 +1,8 @@
 //! Reloads the settings on SIGHUP or `POST /-/reload`.
 //!
 //! Files are read again; flags and variables keep their values. All settings are validated before any is applied, and
-//! only the first row of [`RELOADABLE`] can fail, so a failed reload changes nothing.
+//! only the first row of [`RELOADABLE`] can fail, so a failed reload changes no setting. The files that grant rights apply
+//! even then, because a revocation must not depend on the other files.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +25,9 @@ use tracing::{error, info};
 
 use super::{
     admin,
+    exposure::Exposure,
     failure::Failure,
+    gateway_secrets::GatewaySecrets,
     log::LogFilter,
     provider::Upstream,
     settings::{Settings, Sources},
@@ -83,6 +86,9 @@ const FILES: [&str; 7] = [
 /// The parts of a running node that can be changed.
 pub(super) struct Running {
     pub(super) gateway: Gateway,
+    pub(super) secrets: GatewaySecrets,
+    /// That of the settings at the start, because a new `--auth` or `--http` needs a restart.
+    pub(super) exposure: Exposure,
     pub(super) node: Client,
     pub(super) allow: AllowList,
     pub(super) upstream: Upstream,
@@ -102,7 +108,20 @@ impl Running {
     /// Gives the gateway its secrets and names.
     fn configure_access(&self, plan: &Plan, secrets: &Secrets) {
         let names = self.names.iter().chain(&plan.host_names).cloned();
-        self.gateway.replace_access(&secrets.admin_token, secrets.webhook.as_deref(), names);
+        self.secrets.configure(plan, secrets, names.collect());
+    }
+
+    /// Validates settings that are to replace those of this node.
+    fn plan(&self, settings: Settings) -> Result<Plan, Failure> {
+        let plan = Plan::of(settings)?;
+        self.exposure.check(&plan.origin, &plan.upstream)?;
+        Ok(plan)
+    }
+
+    /// Reads the files that grant rights. Each logs its own problems.
+    fn reload_rights(&self) {
+        self.secrets.reload();
+        let _ = self.gateway.reload_rights();
     }
 }
 
@@ -140,6 +159,13 @@ impl Reloader {
         }
     }
 
+    /// Applies changes of the admin token and the webhook secret.
+    pub(super) async fn follow_secrets(&self) {
+        if let Some(running) = self.running.get() {
+            running.secrets.follow().await;
+        }
+    }
+
     /// Applies the origins' credentials whenever their file has changed, and then stayed the same for one interval.
     pub(super) async fn follow_credentials(&self) {
         const INTERVAL: Duration = Duration::from_secs(2);
@@ -154,7 +180,7 @@ impl Reloader {
             }
             applied.clone_from(&seen);
             // Unlike a reload, this leaves other changes to the settings for later.
-            let error = match self.sources.read().and_then(Plan::of) {
+            let error = match self.sources.read().and_then(|settings| running.plan(settings)) {
                 Ok(plan) => {
                     running.upstream.take_credentials(&plan.upstream);
                     info!(?path, "reloaded the credentials for origins");
@@ -171,7 +197,10 @@ impl Reloader {
         let mut snapshots = self.snapshots.lock().expect("no panic under this lock");
         let settings = self.sources.read()?;
         let table = table(&settings)?;
-        let plan = Plan::of(settings)?;
+        let plan = match self.running.get() {
+            Some(running) => running.plan(settings)?,
+            None => Plan::of(settings)?,
+        };
         let secrets = plan.secrets()?;
         let differing_from = |before: &toml::Table| -> BTreeSet<String> { differing(before, &table).collect() };
         let mut applied = Vec::new();
@@ -188,9 +217,6 @@ impl Reloader {
                 apply(running, &plan, &secrets)?;
             }
         }
-        if let Some(Err(error)) = self.running.get().map(|running| running.gateway.reload_rights()) {
-            error!(%error, "cannot reload the access rules and tokens; keeping the previous ones");
-        }
         applied.sort_unstable();
         snapshots.applied = table;
         Ok(Reloaded { applied, need_restart: need_restart.into_iter().collect() })
@@ -201,7 +227,11 @@ impl Reloader {
 impl Control for Reloader {
     async fn reload(&self) -> Result<Reloaded, String> {
         self.running.get().and_then(|running| running.access_log.as_ref()).inspect(|log| log.reopen());
-        match self.apply() {
+        let applied = self.apply();
+        if let Some(running) = self.running.get() {
+            running.reload_rights();
+        }
+        match applied {
             Ok(reloaded) => {
                 info!(applied = ?reloaded.applied, need_restart = ?reloaded.need_restart, "reloaded the settings");
                 Ok(reloaded)
@@ -209,7 +239,7 @@ impl Control for Reloader {
             Err(Failure::Usage(wrong)) => Err(wrong),
             Err(Failure::Failed(error)) => Err(format!("{error:#}")),
         }
-        .inspect_err(|wrong| error!(wrong, "cannot reload the settings; nothing was changed"))
+        .inspect_err(|wrong| error!(wrong, "cannot reload the settings; none was changed"))
     }
 
     fn log(&self, filter: &str, lasts: Option<Duration>) -> Result<(), String> {

@@ -20,6 +20,7 @@ use rustix::fs::{FlockOperation, flock};
 use super::{
     admin,
     auth::Auth,
+    exposure::Exposure,
     failure::Failure,
     key_patterns, log,
     provider::{Origin, Upstream},
@@ -52,9 +53,10 @@ pub(super) struct Plan {
     pub(super) origin_rights: Option<OriginRights>,
     /// Whether clients need no authentication.
     pub(super) is_open: bool,
+    pub(super) exposure: Exposure,
     pub(super) advertise_http: Option<String>,
-    admin_token_file: Option<PathBuf>,
-    webhook_secret_file: Option<PathBuf>,
+    pub(super) admin_token_file: Option<PathBuf>,
+    pub(super) webhook_secret_file: Option<PathBuf>,
     pub(super) host_names: Vec<String>,
     pub(super) requests_max: Option<usize>,
     pub(super) client_requests: Option<usize>,
@@ -137,6 +139,7 @@ impl Plan {
             rights: own.auth.rights(&own.provider)?,
             origin_rights: own.auth.origin_rights(&own.provider)?,
             is_open: own.auth.auth.unwrap_or_default() == Auth::None && own.http_tls_client_ca.is_none(),
+            exposure: Exposure::of(&own),
             allow: AllowList::new(key_patterns::allowed(&own.provider)),
             http: own.http.unwrap_or(SocketAddr::from(([127, 0, 0, 1], PORT))),
             upstream: own.provider.upstream()?.with_rights(own.auth.auth.unwrap_or_default() != Auth::None),
@@ -172,6 +175,7 @@ impl Plan {
                 "--auth origin asks the origin, which --offline forbids; use --auth tokens".into(),
             ));
         }
+        plan.exposure.check(&plan.origin, &plan.upstream)?;
         Ok(plan)
     }
 }
@@ -180,7 +184,9 @@ impl Plan {
 pub(crate) fn lock(data: &Path) -> anyhow::Result<File> {
     let folder = data.display();
     fs::create_dir_all(data).with_context(|| format!("cannot create the data folder {folder}"))?;
-    let file = File::create(data.join("lock")).with_context(|| format!("cannot use the data folder {folder}"))?;
+    // A file of that name may be the user's, so it is not emptied.
+    let file = File::options().create(true).append(true).open(data.join("lock"));
+    let file = file.with_context(|| format!("cannot use the data folder {folder}"))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(anyhow!(
