@@ -5,6 +5,7 @@
 mod access;
 mod aliases;
 mod as_typed;
+mod exposure;
 mod help;
 mod private;
 mod settings;

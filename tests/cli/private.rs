@@ -95,3 +95,31 @@ fn a_second_dev_does_not_touch_the_folder_of_a_running_one() {
     assert_eq!(fs::read(data.path().join("cluster.key")).unwrap(), key);
     assert!(get(dev.url(), "/a").ends_with("content"));
 }
+
+#[test]
+fn the_users_files_in_a_data_folder_stay() {
+    for (folder, source) in [
+        ("git/tmp", "--git=https://git.example/{key}.git"),
+        ("git/trash", "--git=https://git.example/{key}.git"),
+        ("files/tmp", "--files=https://files.example"),
+        ("files/journal", "--files=https://files.example"),
+        ("mirrors/npm.npm/trash", "--mirror=npm=https://npm.example"),
+    ] {
+        let data = tempfile::tempdir().unwrap();
+        let folder = data.path().join(folder);
+        let files = [folder.join("notes"), data.path().join("lock")];
+        fs::create_dir_all(&folder).unwrap();
+        let mode_before = mode(folder.parent().unwrap());
+        for file in &files {
+            fs::write(file, "mine").unwrap();
+        }
+        let mut serve = program(&["serve", "--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", source]);
+        // A node that does start ends at once.
+        serve.arg("--exit-with-stdin").env("DATAD_DATA", data.path()).env("DATAD_CLUSTER_KEY", "0".repeat(64));
+        let refused = serve.output().unwrap();
+        let complaint = text(&refused.stderr);
+        assert!(!refused.status.success() && complaint.contains(folder.to_str().unwrap()), "{complaint}");
+        assert_eq!(files.map(|file| fs::read_to_string(file).unwrap()), ["mine"; 2]);
+        assert_eq!(mode(folder.parent().unwrap()), mode_before);
+    }
+}

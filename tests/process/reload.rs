@@ -196,6 +196,28 @@ async fn new_credentials_for_an_origin_apply_to_files_and_to_repositories() {
 }
 
 #[tokio::test]
+async fn a_node_that_anyone_can_reach_takes_no_credentials_until_it_restarts_with_auth() {
+    let upstream = Upstream::start().await;
+    upstream.put_file("a", "x", "text/plain");
+    upstream.set_authorization("Basic bWU6bmV3");
+    let cluster = Cluster::start(0, QUICK, &["--files", &upstream.files_url()]).await;
+    let mut node = cluster.node("n1");
+    node.without("--http");
+    node.with("--http", &format!("0.0.0.0:{}", node.http));
+    node.start();
+    eventually("it is ready", async || node.output().contains("ready n1")).await;
+    let file = cluster.folder().join("config.toml");
+    std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    for setting in ["", "auth = 'none'"] {
+        std::fs::write(&file, format!("origin_credentials = '127.0.0.1 me new'\n{setting}\n{QUICK}")).unwrap();
+        let answer = post(&node, "/-/reload", &node.authorization()).await;
+        assert!(answer.status == 400 && answer.text().contains("start it with --auth"), "{}", answer.text());
+    }
+    assert_ne!(get(node.http, "/a").await.unwrap().status, 200);
+    assert_eq!(upstream.authorized(), 0);
+}
+
+#[tokio::test]
 async fn new_certificates_are_for_new_connections_and_old_connections_go_on() {
     let source = tempfile::tempdir().unwrap();
     std::fs::write(source.path().join("a"), "a").unwrap();

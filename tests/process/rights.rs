@@ -13,6 +13,7 @@ use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, process::Command};
 
+use super::gateway::jwt;
 use super::harness::{Browser, Checkout, Cluster, QUICK, Serve, Upstream, command, eventually, get, git, send};
 
 /// How many times each key is asked for to compare the times.
@@ -80,7 +81,7 @@ async fn git_clones_what_its_user_may_read_and_nothing_else() {
     assert!(cluster.nodes[1].log().contains("(alice)"), "the log names who wanted a change");
 
     let rules = folder.path().join("rules");
-    std::fs::write(&rules, "alice raed org/*\n").unwrap();
+    std::fs::write(&rules, "alice raed other/*\nalice read org/*\n").unwrap();
     let node = &cluster.nodes[0];
     eventually("the node says what is wrong", async || node.log().contains("rules:1:7: `raed` is not a right")).await;
     clone_from(home.path(), one, "/org/repo", &[]).await.unwrap();
@@ -107,28 +108,25 @@ async fn those_who_may_read_a_repository_get_its_large_files() {
     }
 }
 
-/// The public key of an issuer, and a token that it has signed for `ci` and the audience `datad`; valid until 2100.
-const JWT_KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"JlEEqjUkHnC9f7FZn1iWKBJYr-UFZxmWo2lzVNb_-oE"}]}"#;
-const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJjaSIsImF1ZCI6ImRhdGFkIiwiZXhwIjo0MTAyNDQ0ODAwfQ.\
-                   isnm5jIZ44nOhUzllyP27bp664kDmAhsePYpdb6rSlhNk5az5iIbfdwX_7fXYSNNxJjwT4Lv384wVWi9qAStCw";
-
 #[tokio::test]
 async fn a_token_of_an_issuer_counts_at_nodes_of_its_audience() {
     let upstream = Upstream::start().await;
     upstream.put_file("a", "content", "text/plain");
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
-    std::fs::write(path("keys"), JWT_KEYS).unwrap();
+    std::fs::write(path("keys"), jwt::key_set(1)).unwrap();
     std::fs::write(path("rules"), "ci read *\n").unwrap();
     let signed = |node: &mut Serve| {
         node.with("--auth", "tokens");
         node.with("--rules", &path("rules"));
         node.with("--jwt-keys", &path("keys"));
+        node.with("--jwt-issuer", jwt::ISSUER);
         node.with("--jwt-audience", if node.name == "n1" { "datad" } else { "other" });
     };
     let cluster = Cluster::start_with(2, QUICK, &["--files", &upstream.files_url()], signed).await;
     for (name, status) in [("n1", 200), ("n2", 401)] {
-        let request = Request::get("/a").header("authorization", format!("Bearer {JWT}"));
+        let request =
+            Request::get("/a").header("authorization", format!("Bearer {}", jwt::token(1, &serde_json::json!({}))));
         let answer = send(cluster.by_name(name).http, request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
         assert_eq!(answer.status, status, "{name}: {}", answer.text());
     }

@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 use super::{Folder, status};
 use crate::harness::{Cluster, QUICK, Serve, Upstream, eventually};
 
-const ISSUER: &str = "https://id.example";
+pub(crate) const ISSUER: &str = "https://id.example";
 
 fn key(id: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[id; 32]).unwrap()
 }
 
-pub(super) fn key_set(id: u8) -> String {
+pub(crate) fn key_set(id: u8) -> String {
     let x = BASE64.encode(key(id).public_key());
     json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": id.to_string(), "x": x }] }).to_string()
 }
 
 /// Signs a valid token for the subject `ci`, with some claims replaced.
-pub(super) fn token(id: u8, overrides: &Value) -> String {
+pub(crate) fn token(id: u8, overrides: &Value) -> String {
     let mut claims = json!({ "iss": ISSUER, "aud": "datad", "sub": "ci", "exp": 4_102_444_800_u64 });
     claims.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
     let header = json!({ "alg": "EdDSA", "kid": id.to_string() });
@@ -106,7 +106,7 @@ async fn a_rejected_jwt_for_this_cluster_is_not_sent_to_the_origin() {
     let (folder, upstream) = (Folder::new(), Upstream::start().await);
     let (git, keys) = (upstream.git_template(), folder.write("keys", &key_set(1)));
     let options = ["--git", &git, "--auth", "origin", "--jwt-keys", &keys, "--jwt-audience", "datad"];
-    let cluster = Cluster::start(1, QUICK, &options).await;
+    let cluster = Cluster::start_with(1, QUICK, &options, |node| node.with("--jwt-issuer", ISSUER)).await;
     let (node, path) = (&cluster.nodes[0], "/org/repo/info/refs?service=git-upload-pack");
     for token in [token(2, &json!({})), token(1, &json!({ "exp": 1 }))] {
         assert_eq!((status(node, path, &token).await, upstream.authorized()), (401, 0));

@@ -1,7 +1,8 @@
-//! The gateway of a real node: authentication, revocation, webhooks and shutdown.
+//! The gateway of a real node: authentication, redaction, revocation, webhooks and shutdown.
 
 mod check_as;
-mod jwt;
+pub(crate) mod jwt;
+mod redaction;
 mod revocation;
 mod webhooks;
 

@@ -1,4 +1,4 @@
-//! A revocation also applies to streams and connections that are already open.
+//! A revocation also applies to streams and connections that are already open, and whatever else is wrong.
 
 use std::{
     fs::File,
@@ -17,7 +17,7 @@ use tokio::{io::AsyncReadExt, net::TcpStream, process::Command, time::timeout};
 use super::{Folder, authorized, jwt, status};
 use crate::harness::{Cluster, DEADLINE, QUICK, Serve, Upstream, eventually, send};
 
-async fn open(node: &Serve, path: &str, token: &str) -> Incoming {
+pub(super) async fn open(node: &Serve, path: &str, token: &str) -> Incoming {
     let stream = TokioIo::new(TcpStream::connect(("127.0.0.1", node.http)).await.unwrap());
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
     tokio::spawn(connection);
@@ -27,7 +27,7 @@ async fn open(node: &Serve, path: &str, token: &str) -> Incoming {
 }
 
 /// Reads a stream until it mentions `wanted` or ends.
-async fn read_until(mut body: Incoming, wanted: &str) -> String {
+pub(super) async fn read_until(mut body: Incoming, wanted: &str) -> String {
     let mut text = String::new();
     let read = async {
         while !text.contains(wanted)
@@ -50,6 +50,7 @@ async fn start(folder: &Folder, upstream: &Upstream) -> Cluster {
         |node| {
             node.with("--rules", &folder.write("rules", "* read *\nwatcher monitor *"));
             node.with("--tokens", &folder.write("tokens", &tokens));
+            node.with("--jwt-issuer", jwt::ISSUER);
             node.with("--jwt-keys", &folder.write("keys", &jwt::key_set(1)));
         },
     )
@@ -90,6 +91,57 @@ async fn open_streams_get_nothing_after_a_revocation() {
     assert_eq!((wrong, after_reload), (vec![], 401));
 }
 
+/// Asks for a reload, which fails because a file is unusable.
+async fn reload_in_vain(node: &Serve, token: &str) {
+    let mut reload = authorized("/-/reload", token);
+    *reload.method_mut() = Method::POST;
+    assert_eq!(send(node.http, reload).await.unwrap().status, 400);
+}
+
+#[tokio::test]
+async fn a_removed_line_is_lost_whatever_the_other_lines_and_files_are() {
+    let (folder, upstream) = (Folder::new(), Upstream::start().await);
+    let cluster = start(&folder, &upstream).await;
+    let node = &cluster.nodes[0];
+    let admin_file = node.data.join("admin.token");
+    let admin = std::fs::read_to_string(&admin_file).unwrap().trim().to_owned();
+    let jwt = jwt::token(1, &json!({}));
+    let statuses = async || {
+        let mut statuses = Vec::new();
+        for token in ["alice", "bob", "watcher", &jwt] {
+            statuses.push(status(node, "/open/1", token).await);
+        }
+        statuses
+    };
+    assert_eq!(statuses().await, [200; 4]);
+
+    let tokens = format!("carol 12ab\n{}\n{}\n", token_line("alice", "alice"), token_line("watcher", "watcher"));
+    folder.write("tokens", &tokens);
+    std::fs::write(folder.0.path().join("rules"), b"watcher raed *\n# caf\xe9\nalice, bob, ci read *\n").unwrap();
+    folder.write("keys", "{");
+    reload_in_vain(node, &admin).await;
+    assert_eq!(statuses().await, [200, 401, 403, 401]);
+    let report = node.doctor().await;
+    assert!(["tokens:1:7", "rules: line 2", "keys: EOF"].iter().all(|file| report.contains(file)), "{report}");
+
+    std::fs::remove_file(folder.0.path().join("tokens")).unwrap();
+    std::fs::write(&admin_file, format!("{admin}\nsecond")).unwrap();
+    reload_in_vain(node, &admin).await;
+    assert_eq!(statuses().await, [401; 4]);
+    assert_eq!([status(node, "/open/1", &admin).await, status(node, "/open/1", "second").await], [200, 401]);
+    let findings = send(node.http, authorized("/-/status?check=true", &admin)).await.unwrap().text();
+    assert!(findings.contains("admin.token:2"), "{findings}");
+
+    // From here on, the node notices the changes by itself.
+    std::fs::write(&admin_file, "second").unwrap();
+    folder.write("tokens", &token_line("bob", "bob"));
+    folder.write("rules", "* read *");
+    folder.write("keys", &jwt::key_set(1));
+    eventually("the files apply", async || statuses().await == [401, 200, 401, 200]).await;
+    eventually("the old admin token is revoked", async || status(node, "/open/1", &admin).await == 401).await;
+    assert!(!node.doctor().await.contains("repair it"));
+}
+
 #[tokio::test]
 async fn a_stream_ends_when_its_jwt_expires() {
     let (folder, upstream) = (Folder::new(), Upstream::start().await);
@@ -106,7 +158,7 @@ async fn a_file_that_keeps_its_modification_time_is_reloaded() {
     let (folder, upstream) = (Folder::new(), Upstream::start().await);
     let cluster = start(&folder, &upstream).await;
     let modified = folder.0.path().join("tokens").metadata().unwrap().modified().unwrap();
-    File::open(folder.write("tokens", "")).unwrap().set_modified(modified).unwrap();
+    File::open(folder.write("tokens", "alice typo")).unwrap().set_modified(modified).unwrap();
     eventually("the token is revoked", async || status(&cluster.nodes[0], "/-/keys", "bob").await == 401).await;
 }
 
