@@ -29,7 +29,7 @@ pub struct RightsFiles {
     pub rules: Option<PathBuf>,
     /// The subjects' token hashes, one [`token_line`](crate::gateway::token_line) each.
     pub tokens: Option<PathBuf>,
-    /// A JWKS file and an audience. It names no issuer, so [`Rights::read`] refuses it: use [`Rights::read_with_jwt`].
+    /// A JWKS file, and the audience that JWTs must name. Any issuer passes; [`Rights::read_with_jwt`] can require one.
     pub jwt: Option<(PathBuf, String)>,
 }
 
@@ -61,8 +61,8 @@ impl JwtConfig {
         Self { verifier: Verifier { audience: audience.into(), issuer: None }, keys }
     }
 
-    /// Requires exactly this `iss` claim. [`Rights`] refuses a configuration without it, because identity providers may
-    /// sign for all their tenants with the same keys.
+    /// Requires exactly this `iss` claim. Always set it: identity providers may sign for all their tenants with the
+    /// same keys.
     #[must_use]
     pub fn issuer(mut self, issuer: impl Into<String>) -> Self {
         self.verifier.issuer = Some(issuer.into());
@@ -85,8 +85,7 @@ impl Rights {
     /// Reads the files.
     ///
     /// # Errors
-    /// A file is unreadable or invalid, or JWT keys have no issuer. The error names the file, and the line and column of a
-    /// syntax error.
+    /// A file is unreadable or invalid. The error names the file, and the line and column of a syntax error.
     pub fn read(files: RightsFiles) -> io::Result<Self> {
         Self::read_normalized(files, None, str::to_owned)
     }
@@ -109,10 +108,6 @@ impl Rights {
         normalize: impl Fn(&str) -> String + Send + 'static,
     ) -> io::Result<Self> {
         let jwt = jwt.or_else(|| files.jwt.clone().map(|(file, audience)| JwtConfig::from_file(file, audience)));
-        if jwt.as_ref().is_some_and(|jwt| jwt.verifier.issuer.as_deref().is_none_or(str::is_empty)) {
-            let message = "JWT keys need an issuer: pass `JwtConfig::issuer` to `Rights::read_with_jwt`";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
-        }
         let paths = [files.rules.as_ref(), files.tokens.as_ref(), jwt.as_ref().and_then(JwtConfig::file)];
         let paths: Vec<PathBuf> = paths.into_iter().flatten().cloned().collect();
         Reloadable::new(paths, move |_, errors| Ok(Policy::read(&files, jwt.as_ref(), &normalize, errors)))
