@@ -19,8 +19,8 @@ use url::Url;
 pub(crate) struct HttpOptions {
     /// Mirror a package registry or web server below `/NAME/`, which defaults to `/KIND/`. KIND is pypi, npm, oci, hf,
     /// cargo, go, maven, conda, apt or files; see docs/mirrors.md. `'npm=URL min-age=3d exempt=@team/*'` holds back new
-    /// releases; see docs/control.md. With `fallback=held`, an outage leads clients to older versions that are held. With
-    /// `stale=refuse`, it gives them an error instead of an old index or tag
+    /// releases; see docs/control.md. With `fallback=held`, an outage leads clients to older versions, images and commits
+    /// that are held. With `stale=refuse`, it gives them an error instead of an old index or tag
     #[arg(long, alias = "mirrors", env = "DATAD_MIRROR", value_name = "[NAME:]KIND=URL", num_args = 1.., value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     #[serde(default, deserialize_with = "list_or_tables")]

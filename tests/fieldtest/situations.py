@@ -21,7 +21,7 @@ OUTAGE_DELAY_SECONDS_MAX = 45
 # Before a removal counts, a node probes the other held names of its origin, to rule out an outage.
 OTHER_NAMES_MAX = 5
 # By default, the other kinds do not lead a client that asks for the newest version to an older one.
-KINDS_WITH_FALLBACK = {"apt", "hf", "oci"}
+KINDS_WITH_FALLBACK = {"apt"}
 CORES = len(os.sched_getaffinity(0))
 
 

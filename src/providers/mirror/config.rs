@@ -91,7 +91,7 @@ impl FromStr for MirrorKind {
     }
 }
 
-/// The index that clients of npm, PyPI and conda's shards get while the origin fails.
+/// The index, the tag or the branch that clients of npm, PyPI, conda's shards, images and models get while the origin fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IndexFallback {
@@ -121,7 +121,7 @@ pub struct MirrorConfig {
     pub min_age: Duration,
     /// The packages and versions without a minimum age, such as `@team/*` or `demo@1.0.2`.
     pub min_age_exempt: Vec<String>,
-    /// For npm, PyPI and conda: the index in an outage. The default is the origin's last one.
+    /// For npm, PyPI, conda, images and models: the index, the tag or the branch in an outage. The default is the origin's last one.
     pub fallback: IndexFallback,
     /// What clients get for an index, a tag or another mutable name that the origin cannot confirm. The default is its last answer.
     pub stale: StalePolicy,

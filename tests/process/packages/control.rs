@@ -105,7 +105,7 @@ async fn a_denied_version_is_refused_under_each_spelling_at_every_node_until_the
 #[tokio::test]
 async fn a_denied_digest_is_not_served_by_its_tag_or_as_a_fallback() {
     let origin = Registry::start().await;
-    let cluster = origin.cluster(1, "oci=URL", &[]).await;
+    let cluster = origin.cluster(1, "oci=URL fallback=held", &[]).await;
     let (node, tag) = (&cluster.nodes[0], "/v2/team/app/manifests/1");
     let push = |manifest: &'static str| {
         origin.put(&format!("/v2/team/app/manifests/sha256:{}", sha256(manifest)), manifest);

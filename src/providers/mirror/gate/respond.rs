@@ -148,7 +148,7 @@ impl Gate {
         } else {
             exchange.respond_as(exchange.key).await?
         };
-        if !format.can_steer() || !exchange.may_invent_index() {
+        if !format.can_steer() || !exchange.may_serve_older() {
             return Ok(current);
         }
         let mut steered = Steered::new(viewer, current.headers());

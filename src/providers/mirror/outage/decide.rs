@@ -12,6 +12,8 @@ pub(crate) enum Current {
     Overdue,
     /// It goes on, but has failed by its silence.
     Silent,
+    /// It has run out of time, but the origin has not failed.
+    Unfinished,
     /// The origin has just sent content.
     Delivered,
     Cached,
@@ -118,7 +120,7 @@ pub(crate) fn decide(facts: Facts) -> Step {
     }
     match (facts.kind, facts.current) {
         (_, Current::Delivered | Current::Refused) => Step::Current,
-        (_, Current::Pending) if !is_stale => Step::Current,
+        (_, Current::Pending | Current::Unfinished) if !is_stale => Step::Current,
         (Kind::Equal | Kind::Variant, Current::Silent) => Step::FallBack,
         (Kind::Equal, Current::Overdue) => fall_back_if(facts.has_timeout),
         (Kind::Equal, current) => fall_back_if(current == Current::Failed),
@@ -200,9 +202,8 @@ mod tests {
         }];
         let all =
             vary(all, &[Kind::Equal, Kind::Variant, Kind::Earlier, Kind::Steered], |it, kind| Facts { kind, ..it });
-        let all = vary(all, &[Pending, Overdue, Silent, Delivered, Cached, Absent, Refused, Failed], |it, current| {
-            Facts { current, ..it }
-        });
+        let currents = [Pending, Overdue, Silent, Unfinished, Delivered, Cached, Absent, Refused, Failed];
+        let all = vary(all, &currents, |it, current| Facts { current, ..it });
         let all = vary(
             all,
             &[Validation::Unknown, Validation::Passed, Validation::Overdue, Validation::Deleted, Validation::Failed],
@@ -276,7 +277,7 @@ mod tests {
     fn without_a_timeout_a_slow_response_gets_no_fallback() {
         for_all(
             |it| {
-                let is_slow = matches!(it.current, Current::Pending | Current::Overdue);
+                let is_slow = matches!(it.current, Current::Pending | Current::Overdue | Current::Unfinished);
                 is_slow && !it.has_timeout && !it.validation.is_stale() && it.probe != Probe::Failed
             },
             |step| step != Step::FallBack,

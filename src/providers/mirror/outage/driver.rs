@@ -124,7 +124,7 @@ impl Exchange<'_> {
                 tokio::select! {
                     biased;
                     outcome = &mut current, if answer.is_none() => {
-                        facts.current = classify(&outcome, is_for_content);
+                        facts.current = classify(&outcome, is_for_content, self.silence.is_cancelled());
                         answer = Some(outcome);
                     }
                     () = self.silence.cancelled(), if matches!(facts.current, Current::Pending | Current::Overdue) => {
@@ -238,8 +238,8 @@ impl Exchange<'_> {
         outcome
     }
 
-    /// Returns whether clients may get an index that the origin never gave.
-    pub(crate) fn may_invent_index(&self) -> bool {
+    /// Returns whether clients may be led to older versions than the origin's last answer names.
+    pub(crate) fn may_serve_older(&self) -> bool {
         self.site.fallback == IndexFallback::Held || self.cluster.origin_state(self.key).is_offline
     }
 
@@ -252,12 +252,13 @@ impl Exchange<'_> {
     }
 }
 
-fn classify<B>(outcome: &Outcome<B>, is_content: bool) -> Current {
+fn classify<B>(outcome: &Outcome<B>, is_content: bool, is_silent: bool) -> Current {
     let is_from_origin =
         |response: &Response<B>| response.extensions().get::<ServedBy>().is_some_and(|by| by.outcome.is_from_origin());
     match outcome {
         Ok(response) if is_content && is_from_origin(response) => Current::Delivered,
         Ok(_) => Current::Cached,
+        Err(MountError::Route(RouteError::Pending { .. })) if !is_silent => Current::Unfinished,
         Err(_) if is_failure(outcome) => Current::Failed,
         Err(MountError::Route(RouteError::NotFound { .. })) => Current::Absent,
         Err(_) => Current::Refused,

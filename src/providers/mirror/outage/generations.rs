@@ -101,7 +101,7 @@ impl Exchange<'_> {
         open: &(dyn Fn() -> BoxFuture<'a, Reply> + Sync),
     ) -> Reply {
         // The substitute of an unsigned index mixes generations.
-        if !format.is_signed() && !self.may_invent_index() {
+        if !format.is_signed() && !self.may_serve_older() {
             return open().await;
         }
         let (head, content) = open().await?.into_parts();

@@ -1,5 +1,5 @@
-//! While the origin fails, and offline, a mirror serves answers that the origin has given before. Only offline or with
-//! `fallback=held` does it make up an index that leads to held versions.
+//! While the origin fails, and offline, a mirror serves the origin's last answer. Only offline or with `fallback=held` does it
+//! serve an earlier target of a tag or a branch, or make up an index that leads to held versions. apt always gets a complete generation.
 //!
 //! ```text
 //!   decide (pure)  <-- facts --  driver  -- steps -->  a fallback: cold, pointers, generations, gate/steered

@@ -1,6 +1,6 @@
 //! Tags and branches: mutable names for an immutable target.
 //!
-//! A pointer is stored with its earlier targets. Its fallback is the best of them by [`Holdings`].
+//! A pointer is stored with its earlier targets. Offline or with `fallback=held`, its fallback is the best of them by [`Holdings`].
 
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
@@ -94,6 +94,9 @@ impl Exchange<'_> {
             let _ = self.stale.set(cause);
         }
         let current = Box::pin(serve_path(self, pointer, path_of(pointer.body())));
+        if !self.may_serve_older() {
+            return current.await;
+        }
         self.with_fallback(current, &mut EarlierTarget { exchange: self, preset, key, pointer, path_of }).await
     }
 }

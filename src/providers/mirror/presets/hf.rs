@@ -356,7 +356,9 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
         Ok(response)
     };
     let by_name = async {
-        (cluster.is_held(exchange.key) && !(section == "resolve" && cluster.is_held(&key))).then_some(())?;
+        // What is stored under the name of the branch may be from an earlier commit than its pointer.
+        let is_superseded = cluster.is_held(&key) && (section == "resolve" || !exchange.may_serve_older());
+        (cluster.is_held(exchange.key) && !is_superseded).then_some(())?;
         Some(serve_named(exchange).await)
     };
     exchange.with_fallback(Box::pin(through_pointer), &mut Equal(Box::pin(by_name))).await

@@ -9,6 +9,7 @@
 //! Tags are resolved by HEAD, which registries do not count as a pull. Blobs are stored once for all repositories.
 
 mod manifests;
+mod tags;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use crate::{
         mirror::{
             accept,
             escape::EMPTY,
-            exchange::{Exchange, Reply, is_failure},
+            exchange::{Exchange, Reply},
             fetch::{Fetch, Fetched},
             format::{Format, json_with},
             holdings::Holdings,
@@ -181,11 +182,11 @@ impl Preset for Oci {
         let mut response = match split(exchange.path) {
             (PING, ..) => json_response(StatusCode::OK, &json!({})),
             (_, "tags", _) if !exchange.cluster.is_held(exchange.key) => {
-                let current = Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key)));
-                let open = |lifetime| serve_other_variant(exchange, lifetime).boxed();
+                let current = Box::pin(tags::serve(exchange, exchange.policy.lifetime(exchange.key)));
+                let open = |lifetime| tags::serve_other_variant(exchange, lifetime).boxed();
                 exchange.with_fallback(current, &mut Variant::new(exchange, &open)).await?
             }
-            (_, "tags", _) => Box::pin(serve_tag(exchange, exchange.policy.lifetime(exchange.key))).await?,
+            (_, "tags", _) => Box::pin(tags::serve_held(exchange)).await?,
             (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
             (_, "manifests", _) => exchange.serve_immutable(exchange.key).await?,
             (_, "referrers", _) => {
@@ -204,34 +205,6 @@ impl Preset for Oci {
         }
         Ok(response)
     }
-}
-
-async fn serve_tag(exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
-    let pointer = exchange.text(exchange.key, lifetime).await?;
-    let path_of = |digest: &str| format!("{}/@manifests/{digest}", split(exchange.path).0);
-    exchange.serve_target(&Oci, exchange.key, &pointer, &path_of).await
-}
-
-/// Reads the tag as clients with another `Accept` header have got it, and returns a manifest that this client accepts.
-async fn serve_other_variant(exchange: &Exchange<'_>, lifetime: Lifetime) -> Option<Reply> {
-    let Exchange { site, path, .. } = *exchange;
-    let values = exchange.request.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let accept = Vec::from_iter(values).join(",");
-    let mut paths = vec![path.to_owned()];
-    paths.extend(site.held_paths(&[path, crate::provider::HEADER].concat()).await);
-    paths.retain(|path| site.holds(path));
-    for path in paths {
-        let key = &site.key(&path).ok()?;
-        let reply = Box::pin(serve_tag(&Exchange { key, ..exchange.clone() }, lifetime)).await;
-        let media_type =
-            reply.as_ref().ok().and_then(|it| it.headers().get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next());
-        let is_accepted =
-            media_type.is_none_or(|it| accept.is_empty() || accept::allows(&accept, &[it, "application/*", "*/*"]));
-        if is_accepted && !is_failure(&reply) {
-            return Some(reply);
-        }
-    }
-    None
 }
 
 /// Repeats a refused HEAD as GET, because some registries and their storage support nothing else.

@@ -242,7 +242,7 @@ async fn the_clock_of_a_head_outlives_its_client_at_any_node() {
 async fn a_tag_falls_back_25_s_after_the_first_attempt() {
     let hub = Hub::start().await;
     let delay = Delay::default();
-    let cluster = Nodes::start(3, &delay.of(&hub.mock.router), "oci=URL max-age=1s").await;
+    let cluster = Nodes::start(3, &delay.of(&hub.mock.router), "oci=URL max-age=1s fallback=held").await;
     let old = hub.push("app", &[&content(0, 10)]);
     pull(&cluster.nodes[0], "app", "latest").await;
     hub.push("app", &[&content(1, 10)]);

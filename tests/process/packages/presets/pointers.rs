@@ -1,4 +1,4 @@
-//! Tags and branches give their current target, and in an outage the newest complete one.
+//! Tags and branches give their current target, also in an outage. With `fallback=held`, they then give the newest complete one.
 
 use bytes::Bytes;
 use http::Request;
@@ -14,12 +14,55 @@ use crate::packages::{
 };
 
 const TAG: &str = "/v2/app/manifests/latest";
+const HELD: &str = "oci=URL fallback=held,hf=URL fallback=held";
+
+#[tokio::test(start_paused = true)]
+async fn a_tag_stays_at_its_last_image_although_only_one_platform_has_pulled_it() {
+    let hub = Hub::start().await;
+    let cluster = Nodes::start(1, &hub.mock.router, "oci=URL max-age=1s").await;
+    let node = &cluster.nodes[0];
+    let mut last = (String::new(), Default::default());
+    for (version, pulled) in [(1, 2), (2, 1)] {
+        let [a, b] = [10, 11].map(|bytes| content(version, bytes));
+        let images = hub.push_index("app", [("amd64", &a), ("arm64", &b)]);
+        let index = request(node, "GET", TAG, RELOAD).await.text();
+        for image in &images[..pulled] {
+            pull(node, "app", image).await;
+        }
+        last = (index, images);
+    }
+    cluster.until_stored().await;
+    hub.state().is_down = true;
+    let (index, [amd64, arm64]) = last;
+    let found = get(node, TAG).await;
+    assert!(found.text() == index && found.header("cache-status").contains("stale"), "{found:?}");
+    assert_eq!(pull(node, "app", &amd64).await, amd64);
+    assert_eq!(get(node, &format!("/v2/app/manifests/{arm64}")).await.status, 502);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_branch_gives_its_last_commit_or_an_error() {
+    let hub = Hub::start().await;
+    let cluster = Nodes::start(1, &hub.mock.router, "hf=URL max-age=1s").await;
+    let node = &cluster.nodes[0];
+    let file = async |name: &str| request(node, "GET", &format!("/hf/a/b/resolve/main/{name}"), RELOAD).await;
+    for (version, names) in [(1, &["config", "weights"][..]), (2, &["config"])] {
+        hub.commit(&[("config", &content(version, 100)), ("weights", &content(version, 1_000))]);
+        for name in names {
+            assert_eq!(file(name).await.status, 200);
+        }
+    }
+    cluster.until_stored().await;
+    hub.state().is_down = true;
+    assert_eq!(file("config").await.body, content(2, 100));
+    assert_eq!(file("weights").await.status, 502);
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_tag_that_moved_falls_back_to_the_complete_image() {
     for limits_gets in [false, true] {
         let hub = Hub::start().await;
-        let cluster = Nodes::start(3, &hub.mock.router, "oci=URL,hf=URL").await;
+        let cluster = Nodes::start(3, &hub.mock.router, HELD).await;
         let (node, complete) = (&cluster.nodes[0], hub.push("app", &[&content(0, 3 * MIB)]));
         pull(node, "app", "latest").await;
         cluster.until_stored().await;
@@ -51,7 +94,7 @@ async fn a_tag_that_moved_falls_back_to_the_complete_image() {
 #[tokio::test(start_paused = true)]
 async fn an_index_needs_all_platforms_that_were_pulled() {
     let hub = Hub::start().await;
-    let cluster = Nodes::start(1, &hub.mock.router, "oci=URL,hf=URL").await;
+    let cluster = Nodes::start(1, &hub.mock.router, HELD).await;
     let (node, mut indexes) = (&cluster.nodes[0], Vec::new());
     for (version, pulled) in [(1, 2), (2, 2), (3, 1)] {
         let [a, b, c] = [10, 11, 12].map(|bytes| content(version, bytes));
@@ -70,7 +113,7 @@ async fn an_index_needs_all_platforms_that_were_pulled() {
 async fn a_kept_tag_goes_back_only_if_the_origin_lacks_a_part_of_its_last_image() {
     for (deleted, expected) in [(TAG, 1), ("/v2/app/", 0)] {
         let hub = Hub::start().await;
-        let cluster = Nodes::start(1, &hub.mock.router, "oci=URL deleted=keep,hf=URL").await;
+        let cluster = Nodes::start(1, &hub.mock.router, "oci=URL deleted=keep fallback=held").await;
         let node = &cluster.nodes[0];
         let mut indexes = Vec::new();
         for (version, pulled) in [(1, 2), (2, 1)] {
@@ -95,7 +138,7 @@ async fn a_kept_tag_goes_back_only_if_the_origin_lacks_a_part_of_its_last_image(
 #[tokio::test(start_paused = true)]
 async fn all_files_of_a_branch_come_from_one_commit() {
     let hub = Hub::start().await;
-    let cluster = Nodes::start(3, &hub.mock.router, "oci=URL,hf=URL").await;
+    let cluster = Nodes::start(3, &hub.mock.router, HELD).await;
     let node = &cluster.nodes[0];
     let file = async |name: &str| get(node, &format!("/hf/a/b/resolve/main/{name}")).await;
     let [one, two, three] = [1, 2, 3].map(|seed| content(seed, 100));

@@ -46,7 +46,7 @@ impl MovedTag {
                 next.run(request).await
             }
         }));
-        let cluster = Nodes::start(nodes, &router, "oci=URL max-age=1s").await;
+        let cluster = Nodes::start(nodes, &router, "oci=URL max-age=1s fallback=held").await;
         let node = &cluster.nodes[0];
         let old = hub.push("app", &[&content(0, 10)]);
         pull(node, "app", "latest").await;

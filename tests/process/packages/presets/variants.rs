@@ -110,3 +110,46 @@ async fn a_tag_serves_each_client_that_accepts_its_manifest() {
         assert_eq!(ask(DOCKER).await.status, 502);
     }
 }
+
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+
+/// Moves the tag `app:1` to an index, and returns that.
+fn push_index(origin: &Registry, version: u32) -> String {
+    let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "annotations": { "version": version } }).to_string();
+    origin.put("/v2/app/manifests/1", index.clone());
+    origin.put(&format!("/v2/app/manifests/sha256:{}", sha256(&index)), index.clone());
+    index
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_an_outage_all_clients_get_the_image_that_a_tag_had_last() {
+    let origin = Registry::start().await;
+    let cluster = Nodes::start(2, &origin.router, "oci=URL max-age=1s").await;
+    let ask = async |accept| request(&cluster.nodes[0], "GET", "/v2/app/manifests/1", &[("accept", accept)]).await;
+    let mut last = String::new();
+    for (version, accept) in [(1, "*/*"), (2, INDEX)] {
+        last = push_index(&origin, version);
+        assert_eq!(ask(accept).await.text(), last);
+        cluster.until_stored().await;
+    }
+    origin.state().outage = Some(503);
+    let unseen = format!("{INDEX}, application/vnd.oci.image.manifest.v1+json");
+    for accept in ["*/*", INDEX, &unseen] {
+        let found = ask(accept).await;
+        assert!(found.text() == last && is_stale(&found), "{accept}: {found:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kept_tag_serves_a_client_that_accepts_only_an_index_after_its_repository_is_deleted() {
+    let origin = Registry::start().await;
+    let cluster = Nodes::start(1, &origin.router, "oci=URL max-age=1s deleted=keep").await;
+    let index = push_index(&origin, 1);
+    get(&cluster.nodes[0], "/v2/app/manifests/1").await;
+    cluster.until_stored().await;
+    origin.state().files.clear();
+    for _ in 0..2 {
+        let found = request(&cluster.nodes[0], "GET", "/v2/app/manifests/1", &[("accept", INDEX)]).await;
+        assert!(found.text() == index && is_stale(&found), "{found:?}");
+    }
+}
