@@ -142,6 +142,8 @@ impl<'a> Failover<'a> {
                 // A known change outweighs a failed check.
                 Some(Validated::Stale(_)) if matches!(last, Some(Validated::UpdateFailed(_))) => {}
                 Some(verdict) if !may_be_own_failure(&verdict) => return Some(verdict),
+                // Its check has not failed, so the origin may be working.
+                None if self.time_left().is_zero() => return Some(Validated::UpdateFailed(Ensured::Pending)),
                 _ if matches!(last, Some(Validated::UpdateFailed(_))) => {}
                 failure => last = failure.or(last),
             }

@@ -41,6 +41,9 @@ use crate::{
     },
 };
 
+/// Ends a check that the origin keeps working on. An update then finds out whether the key has changed.
+const WORKING_MAX: Duration = Duration::from_secs(600);
+
 /// Fetches a change that no request waits for any more.
 pub(super) type LateUpdate = Arc<dyn Fn(Option<DataVersion>) -> BoxFuture<'static, ()> + Send + Sync>;
 
@@ -234,14 +237,12 @@ impl OriginCheck {
         let slot = Slot::default();
         let call = shared.routing.tiers.origin_call(key, Some(self.max_age)).with_clock(clock.clone());
         let call = call.with_responded(responded.clone()).with_handover(Some(slot.clone()));
-        let limit = CHECK_TIMEOUT.max(shared.context.config.request_patience);
-        let asked = timeout(limit, Box::pin(self.ask(call)));
-        let (checked, download) = if self.scope.is_all() && !self.is_probe() && !overlaps {
+        let asked = Box::pin(self.ask_while_working(call, clock));
+        let (mut checked, download) = if self.scope.is_all() && !self.is_probe() && !overlaps {
             shared.routing.validations.handovers.validate(key, &slot, asked).await
         } else {
             (asked.await, None)
         };
-        let mut checked = checked.map_err(|_| StaleReason::Timeout)?;
         responded.cancel();
         if let Some(answer) = self.answer_in(checked) {
             shared.routing.origins.report(&shared.lookup, key, answer).await;
@@ -276,6 +277,20 @@ impl OriginCheck {
             biased;
             updated = shared.ports.updater.refresh_changed(key.clone()) => matches!(updated, Ok(Ensured::Ready(_))),
             () = origin_watch::until_stalled(&shared.routing.origins, key) => false,
+        }
+    }
+
+    /// Asks the origin. Only its silence makes that fail, however long the answer takes.
+    async fn ask_while_working(&self, call: OriginCall, clock: &SilenceClock) -> Checked {
+        let began = self.now();
+        let silence_max = CHECK_TIMEOUT.max(self.shared.context.config.request_patience);
+        tokio::select! {
+            biased;
+            checked = self.ask(call) => checked,
+            () = clock.reaches(silence_max) => Err(StaleReason::Unavailable),
+            () = sleep(WORKING_MAX.max(silence_max)) => {
+                Ok(Comparison { validation: Validation::Unknown, began, max_age: self.max_age, age: Ok(Duration::ZERO) })
+            }
         }
     }
 

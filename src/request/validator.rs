@@ -160,6 +160,10 @@ impl Validator {
                     (Err(failure), Ok(_)) => Validated::UpdateFailed(failure),
                 }
             }
+            Ok(Comparison { validation: Validation::Unknown, .. }) if wait == Wait::Verdict => {
+                let reloaded = self.unless_stalled(Box::pin(self.reload(arrival, max_age))).await;
+                reloaded.unwrap_or(Ok(Validated::Stale(StaleReason::Unavailable)))?
+            }
             Ok(Comparison { validation: Validation::Unknown, .. }) => {
                 // A load may be slow, but the request needs time to get the stale copy.
                 let reloaded = timeout(self.shared.context.config.request_patience / 2, self.reload(arrival, max_age));

@@ -58,7 +58,11 @@ impl Mirrors {
     /// Compares `scope` with the origin, and keeps the listing for the update. Writes nothing.
     pub(crate) async fn validate(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
         let responded = OriginCall::responded();
-        let on_name = &|_: &[u8]| responded.cancel();
+        let clock = OriginCall::clock();
+        let on_name = &|_: &[u8]| {
+            clock.note_received();
+            responded.cancel();
+        };
         let mut listing =
             self.origin.run(key, true, |remote| async move { self.list(key, &remote, scope, on_name).await }).await?;
         responded.cancel();
