@@ -258,11 +258,14 @@ pub struct DenyRule {
     /// What clients are told. It may be empty.
     #[serde(default)]
     pub reason: String,
+    /// Whether it comes from an upstream tier, and can be removed only there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inherited: bool,
 }
 
 impl From<crate::core::catalog::DenyRule> for DenyRule {
     fn from(rule: crate::core::catalog::DenyRule) -> Self {
-        Self { pattern: rule.pattern, reason: rule.reason }
+        Self { pattern: rule.pattern, reason: rule.reason, inherited: rule.inherited }
     }
 }
 

@@ -140,9 +140,13 @@ async fn request_deny_rules(node: &Connection) -> anyhow::Result<Response> {
     node.send(node.request(Method::GET, "-/deny", &[])).await
 }
 
-/// Returns no rules for a node of an earlier release.
+/// Returns the cluster's own rules, and none for a node of an earlier release. An imported copy of an inherited rule would outlast it.
 async fn deny_rules(node: &Connection, response: Response) -> anyhow::Result<Vec<DenyRule>> {
-    if response.status() == StatusCode::NOT_FOUND { Ok(Vec::new()) } else { typed(node.json(response).await?) }
+    if response.status() == StatusCode::NOT_FOUND {
+        return Ok(Vec::new());
+    }
+    let rules: Vec<DenyRule> = typed(node.json(response).await?)?;
+    Ok(rules.into_iter().filter(|rule| !rule.inherited).collect())
 }
 
 async fn import_rules(node: &Connection, rules: &[DenyRule]) -> anyhow::Result<()> {

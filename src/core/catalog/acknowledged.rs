@@ -26,6 +26,8 @@ pub struct DenyRule {
     pub pattern: Key,
     /// What clients are told. It may be empty.
     pub reason: String,
+    /// Whether it comes from an upstream tier, and can be removed only there.
+    pub inherited: bool,
 }
 
 /// The acknowledgement of a durable pin, unpin or forget.

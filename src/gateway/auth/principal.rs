@@ -187,6 +187,16 @@ impl Principal {
         narrowed.collect()
     }
 
+    /// Returns the patterns that the rules let the principal read.
+    pub(crate) fn readable_patterns(&self) -> Vec<String> {
+        let subject = match &self.identity {
+            Identity::Subject(subject) => Some(&**subject),
+            Identity::Anonymous => None,
+            Identity::Operator | Identity::Unknown => return Vec::new(),
+        };
+        self.rights.iter().flat_map(|policy| policy.rules.readable_patterns(subject)).collect()
+    }
+
     /// Filters an event. Without the `monitor` right its cause is removed, because that may name other keys.
     pub(crate) fn visible_event<'e>(&self, client: &Client, event: &'e Event) -> Option<Cow<'e, Event>> {
         if self.may(Right::Monitor, ALL) {

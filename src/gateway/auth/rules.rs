@@ -143,13 +143,17 @@ impl Rules {
 
     /// Returns sorted, disjoint prefixes that cover all keys that `subject` may read.
     pub(super) fn readable_prefixes(&self, subject: Option<&Subject>) -> Vec<String> {
-        let patterns =
-            self.lines_for(subject, Permission::Right(Right::Read)).flat_map(|line| &line.keys).map(WildMatch::pattern);
+        let patterns = self.readable_patterns(subject);
         let mut prefixes: Vec<String> =
             patterns.map(|text| text.split(['*', '?']).next().unwrap_or_default().to_owned()).collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
         prefixes
+    }
+
+    /// Returns the patterns of the keys that `subject` may read.
+    pub(super) fn readable_patterns(&self, subject: Option<&Subject>) -> impl Iterator<Item = String> {
+        self.lines_for(subject, Permission::Right(Right::Read)).flat_map(|line| &line.keys).map(WildMatch::pattern)
     }
 
     fn lines_for(&self, subject: Option<&Subject>, right: Permission) -> impl Iterator<Item = &Line> {
