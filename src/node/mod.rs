@@ -27,7 +27,7 @@ use crate::{
     client::{Client, Observer},
     core::events::What,
     key::NodeName,
-    operations::{drain, recency, retire::retire, storage_upgrade::upgrade_storage, usage},
+    operations::{drain, inherit_rules, recency, retire::retire, storage_upgrade::upgrade_storage, usage},
     runtime::lifecycle::ActorKind,
     wiring::{Running, StopReason},
 };
@@ -57,6 +57,7 @@ impl Node {
             let client = node.client();
             provider.follow_ownership(&|prefix| client.ownership(prefix).unwrap_or_else(|| stream::empty().boxed()));
             node.running.shared.context.spawn(upgrade_storage(node.running.shared.clone()));
+            inherit_rules::start(&node.running.shared);
         }
         node
     }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `update`, `catch_up`, `peer_client` | updating all replicas of a key, also those that were down; copying from peers |
 //! | `broadcast_intent`, `forget` | persisting pins and forgets on all members |
+//! | `inherit_rules` | copying the deny rules of upstream tiers |
 //! | `blocks` | fetching and forgetting all blocks of a large file |
 //! | `pages`, `key_sets`, `sole_copies` | scanning and selecting known keys |
 //! | `explain`, `activity`, `events` | querying members about keys and events |
@@ -32,6 +33,7 @@ pub(crate) mod explain;
 pub(crate) mod forget;
 pub(crate) mod handoff;
 pub(crate) mod health;
+pub(crate) mod inherit_rules;
 pub(crate) mod key_sets;
 pub(crate) mod last_copy;
 pub(crate) mod observer_feed;

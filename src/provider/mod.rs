@@ -57,6 +57,8 @@ pub(crate) use self::mount::{ClientName, KeyFacts, MayRead, RequiresLogin};
 pub(crate) use self::scope::Unstored;
 #[doc(hidden)]
 pub use self::scope::{EarlyListing, Miss, Scope, Scoped};
+#[doc(hidden)]
+pub use self::tier::KeyOrigins;
 pub use self::{
     at_least::{AtLeast, NotAtLeast},
     blocks::{BlockMap, BlockSource},
@@ -276,6 +278,12 @@ pub trait Provider: Send + Sync + 'static {
     /// The origin did not respond.
     async fn authorize(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
         self.admits(key, credential).await
+    }
+
+    /// Returns the origins that may be upstream tiers, whose deny rules then apply here too. Only the built-in providers have some.
+    #[doc(hidden)]
+    fn key_origins(&self) -> KeyOrigins {
+        self.inner().map(Provider::key_origins).unwrap_or_default()
     }
 
     // Routing

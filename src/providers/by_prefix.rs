@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, Metric,
+        Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane, Metric,
         MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, RemovalPolicy, RequestPlan, Scoped,
         ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
     },
@@ -149,6 +149,14 @@ impl Provider for ByPrefix {
 
     fn origin_settings(&self) -> BTreeMap<String, String> {
         self.all().flat_map(|provider| provider.origin_settings()).collect()
+    }
+
+    fn key_origins(&self) -> KeyOrigins {
+        let mut origins = self.others.key_origins();
+        for (prefix, provider) in self.parts.iter().rev() {
+            origins.mount(prefix, provider.key_origins());
+        }
+        origins
     }
 
     fn sources(&self) -> BTreeMap<String, String> {

@@ -48,12 +48,14 @@ impl Lookup {
         let view = View::new(context.name.clone(), std::collections::BTreeMap::new(), ring, Duration::ZERO);
         let provider = context.provider.clone();
         let index = IndexWriter::new(KeyHasher::seeded(context.world.seed())).index();
+        let origins = provider.as_ref().map(|provider| provider.key_origins()).unwrap_or_default();
         Self {
             view: Published::new(view),
             index: index.clone(),
             policy: PolicyIndex::new(&context.config, KeyHasher::seeded(context.world.seed()))
                 .telling(intents.clone())
                 .with_links(index)
+                .with_origins(origins.prefixes())
                 .with_parents(Box::new(move |key: &Key| provider.as_ref()?.parent_of(key))),
             watches: Arc::default(),
             intents,

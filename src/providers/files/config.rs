@@ -73,7 +73,7 @@ impl FilesConfig {
             credentials: Some(self.credentials.clone()),
             private_origins: self.private_origins,
             upstreams: Arc::default(),
-            plain_hosts: Arc::default(),
+            hosts: Arc::default(),
         })
     }
 }

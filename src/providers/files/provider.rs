@@ -16,11 +16,18 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, Lane, MissPolicy,
-        Mount, PassThrough, Provider, ProviderError, RemovalPolicy, ScrubThrottle, ServeError, UpdateContext,
-        UpdateError, Validation, header_names::SHA256,
+        Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane,
+        MissPolicy, Mount, PassThrough, Provider, ProviderError, RemovalPolicy, ScrubThrottle, ServeError, UpdateContext, UpdateError,
+        Validation, header_names::SHA256,
     },
-    providers::{escape::object_key, exists_at_origin, origin::identity},
+    providers::{
+        escape::object_key,
+        exists_at_origin,
+        origin::{
+            identity,
+            tier_rules::{KeyLayout, TierOrigin},
+        },
+    },
 };
 
 #[async_trait]
@@ -51,6 +58,11 @@ impl Provider for Files {
     /// All keys come from the one source.
     fn origin_of(&self, _key: &Key) -> String {
         self.mount.as_ref().map(|mount| mount.0.name().to_owned()).unwrap_or_default()
+    }
+
+    fn key_origins(&self) -> KeyOrigins {
+        let Source::Web(web) = &self.source else { return KeyOrigins::default() };
+        KeyOrigins::one("", TierOrigin::at_folder(&web.client, "", KeyLayout::Paths))
     }
 
     fn origin_settings(&self) -> BTreeMap<String, String> {

@@ -22,7 +22,7 @@ use url::Url;
 use super::{
     lfs::{self, Pointer},
     mirror::maintenance::Cause,
-    origin::template::Scheme,
+    origin::{template::Scheme, tiers},
     path::{self, GitRequest},
     process::progress::counting_cpu_time,
     push::{PushPolicy, Write},
@@ -34,7 +34,7 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Freshness, Lane, Metric, MissPolicy, PassThrough,
+        Admission, Body, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane, Metric, MissPolicy, PassThrough,
         PendingResponse, Provider, ProviderError, RemovalPolicy, Scoped, ScrubThrottle, ServeError, UpdateContext,
         UpdateError, Validation, tier::Relocate,
     },
@@ -129,6 +129,10 @@ impl Provider for Git {
             }
         };
         Box::pin(self.mirrors.store.keys(KEY_FILE).inspect_ok(maintain))
+    }
+
+    fn key_origins(&self) -> KeyOrigins {
+        tiers::key_origins(&self.origin)
     }
 
     fn origin_settings(&self) -> BTreeMap<String, String> {

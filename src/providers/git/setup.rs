@@ -135,7 +135,7 @@ impl Git {
             private_origins: config.private_origins,
             program: program.clone(),
             upstreams: Arc::default(),
-            plain_hosts: Arc::default(),
+            hosts: Arc::default(),
             has_ls_refs: TtlMap::new(ORIGINS_MAX).into(),
             hidden_causes: TtlMap::new(ORIGINS_MAX).into(),
             denials: TtlMap::new(ORIGINS_MAX).into(),

@@ -28,7 +28,7 @@ use crate::{
             client::{OriginHttp, Target},
             egress::{REFUSED, public_addresses},
             error::parse_url,
-            progress::PlainHosts,
+            hosts::KnownHosts,
             proxy::Proxy,
             transport::{Reach, Transport},
             upstreams::UpstreamUrls,
@@ -54,7 +54,7 @@ pub(crate) struct OriginClient {
     pub(crate) private_origins: bool,
     pub(crate) program: Program,
     pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
-    pub(crate) plain_hosts: Arc<PlainHosts>,
+    pub(crate) hosts: Arc<KnownHosts>,
     /// Whether each recently listed origin supports protocol version 2.
     pub(crate) has_ls_refs: Mutex<TtlMap<String, bool, Instant>>,
     /// The causes of recent errors that were [redacted](redact).
@@ -158,7 +158,7 @@ impl OriginClient {
             credentials: None,
             private_origins: self.private_origins,
             upstreams: self.upstreams.clone(),
-            plain_hosts: self.plain_hosts.clone(),
+            hosts: self.hosts.clone(),
         }
     }
 

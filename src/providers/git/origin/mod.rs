@@ -6,4 +6,5 @@ pub(super) mod lister;
 mod operation;
 pub(super) mod template;
 pub(super) mod templates;
+pub(super) mod tiers;
 pub(super) mod upload_pack;

@@ -186,6 +186,15 @@ impl Template {
         self.scheme.is_http()
     }
 
+    /// Returns the URL that precedes the key, and a remote with its credentials, if all repositories are on one HTTP server.
+    pub(crate) fn http_base(&self) -> Option<(Url, Remote)> {
+        if !self.is_http() || self.host_in_key {
+            return None;
+        }
+        let base = Url::parse(&format!("{}{}", self.origin, self.before)).ok()?;
+        Some((base, self.remote(&Key::new("sample").ok()?).ok()?))
+    }
+
     /// Returns the remote of `key`.
     ///
     /// # Errors

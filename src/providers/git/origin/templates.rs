@@ -54,6 +54,11 @@ impl Origins {
         own.or_else(|| key.components().next().filter(|_| self.host_in_key())).unwrap_or_default()
     }
 
+    /// Returns each template with the prefix of its keys.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &Template)> {
+        self.overrides.iter().map(|(prefix, template)| (prefix.as_str(), template)).chain([("", &self.default)])
+    }
+
     /// Returns whether any template uses HTTP or HTTPS.
     pub(crate) fn is_any_http(&self) -> bool {
         self.default.is_http() || self.overrides.iter().any(|(_, template)| template.is_http())
