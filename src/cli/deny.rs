@@ -26,7 +26,7 @@ Examples:
   datad-gossip deny --file advisory.txt
   datad-gossip deny --remove npm/demo@1.0.1
 
-Lower tiers and the caches of clients keep their files; see docs/control.md.")]
+Lower tiers apply a rule within a minute. The caches of clients keep their files; see docs/control.md.")]
 pub(crate) struct Deny {
     /// A key, a client's URL, MIRROR/PACKAGE@VERSION, MIRROR/IMAGE:TAG or MIRROR/IMAGE@DIGEST. `*` matches any characters, and `?` one
     #[arg(value_name = "PATTERN", required_unless_present_any = ["list", "file"])]
@@ -40,7 +40,7 @@ pub(crate) struct Deny {
     /// Remove the rule
     #[arg(long)]
     remove: bool,
-    /// List all rules
+    /// List all rules, including those of upstream tiers
     #[arg(long, conflicts_with_all = ["pattern", "reason", "remove"])]
     list: bool,
     #[command(flatten)]
@@ -58,9 +58,10 @@ pub(super) async fn deny(options: &Deny) -> Result<(), Failure> {
             recorded(ask, ask.endpoint.change(options.method(), &route(&target), &options.query()).await?)
         }
         (None, None) => print(ask.endpoint.get("deny", &[]).await?, ask.json, |rules: &Vec<DenyRule>| {
-            let mut table = Table::new(&["pattern", "reason"]);
+            let mut table = Table::new(&["pattern", "source", "reason"]);
             for rule in rules.iter() {
-                table.row([rule.pattern.to_string(), rule.reason.clone()]);
+                let source = if rule.inherited { "upstream" } else { "own" };
+                table.row([rule.pattern.to_string(), source.to_owned(), rule.reason.clone()]);
             }
             table.text()
         }),

@@ -12,7 +12,7 @@ use crate::{
     operations::{broadcast_intent, key_sets},
     provider::{
         Block,
-        deny::{DenyList, Spellings},
+        deny::{DenyList, Rule, Spellings, inherited::InheritedKey},
     },
     runtime::{Shared, denials::rule_for, ports::registry::Which},
 };
@@ -41,7 +41,7 @@ impl Client {
         self.write_rules(patterns, intent).await
     }
 
-    /// Removes a [rule](Self::deny). Others may still match the same keys.
+    /// Removes a [rule](Self::deny). Others may still match the same keys, and an [inherited](DenyRule::inherited) one stays.
     ///
     /// # Errors
     /// See [`IntentError`].
@@ -93,6 +93,7 @@ impl Client {
         };
         let wanted = meanings(typed);
         let mut stored = Vec::from_iter(self.deny_rules().into_iter().map(|rule| rule.pattern));
+        stored.dedup();
         stored.retain(|pattern| wanted.contains(&fold(pattern)) || meanings(pattern).contains(&wanted[0]));
         if stored.is_empty() {
             stored.push(self.normalize_rule(typed)?.patterns.remove(0));
@@ -121,11 +122,16 @@ impl Client {
         key_sets::find(&self.shared.as_ref().into(), Which::All, prefix, limit, is_wanted).await.unwrap_or_default()
     }
 
-    /// Returns all deny rules.
+    /// Returns all deny rules, including those of upstream tiers.
     #[must_use]
     pub fn deny_rules(&self) -> Vec<DenyRule> {
         let rules = self.shared.lookup.policy.denied.load();
-        rules.iter().map(|rule| DenyRule { pattern: rule.pattern.clone(), reason: rule.reason.to_string() }).collect()
+        let describe = |rule: &Rule| DenyRule {
+            pattern: rule.pattern.clone(),
+            reason: rule.reason.to_string(),
+            inherited: rule.is_inherited(),
+        };
+        rules.iter().map(describe).collect()
     }
 
     #[cfg(feature = "gateway")]
@@ -134,6 +140,11 @@ impl Client {
     }
 
     pub(crate) fn normalize_rule(&self, pattern: &Key) -> Result<Spellings, IntentError> {
+        if InheritedKey::parse(pattern).is_some() {
+            return Err(IntentError::Rule(format!(
+                "`{pattern}` can never match; it is reserved for the rules of upstream tiers"
+            )));
+        }
         if let Some(mount) = self.shared.context.mount_of(pattern) {
             return mount.0.normalize_rule(pattern).map_err(IntentError::Rule);
         }

@@ -1,12 +1,19 @@
-//! The operator's deny rules, indexed for a lookup on every request. Pure.
+//! The operator's deny rules and the [inherited] ones, indexed for a lookup on every request. Pure.
 //!
 //! Rules ignore case, because forges, hubs and some registries do.
 
+#[cfg(feature = "gateway")]
+pub(crate) mod concern;
 mod filter;
+pub(crate) mod glob;
+pub(crate) mod inherited;
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
-use self::filter::{PrefixFilter, SEPARATORS};
+use self::{
+    filter::{PrefixFilter, SEPARATORS},
+    inherited::{InheritedKey, Records, is_taken_over},
+};
 use wildmatch::WildMatch;
 
 use crate::key::Key;
@@ -61,6 +68,8 @@ impl From<Key> for Spellings {
 pub(crate) struct Rule {
     pub(crate) pattern: Key,
     pub(crate) reason: Arc<str>,
+    /// The key of its record. That is the pattern, unless the rule is inherited.
+    record: Key,
     /// The text before the first wildcard, in lower case.
     prefix: Box<[u8]>,
     whole: WildMatch,
@@ -69,16 +78,24 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
-    pub(crate) fn new(pattern: Key, reason: Arc<str>) -> Self {
+    /// Returns `None` if the record is a marker.
+    fn new(record: &Key, reason: Arc<str>) -> Option<Self> {
+        let pattern = InheritedKey::parse(record).map_or_else(|| Some(record.clone()), InheritedKey::pattern)?;
         let text = pattern.as_str();
         let compile = WildMatch::new_case_insensitive;
-        Self {
+        Some(Self {
             prefix: lowercase(text.split(['*', '?']).next().unwrap_or_default()).as_bytes().into(),
             whole: compile(text),
             parts: split_version(text).map(|(package, version)| [package, version].map(compile)),
             pattern,
             reason,
-        }
+            record: record.clone(),
+        })
+    }
+
+    /// Returns whether the rule is that of an upstream tier.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.record != self.pattern
     }
 
     pub(crate) fn matches(&self, name: &str) -> bool {
@@ -96,11 +113,12 @@ impl Rule {
     /// Returns the message for clients.
     pub(crate) fn explain(&self) -> String {
         let colon = if self.reason.is_empty() { "" } else { ": " };
-        format!("{} is denied by the operator of this cache{colon}{}", self.pattern, self.reason)
+        let cache = if self.is_inherited() { "an upstream cache" } else { "this cache" };
+        format!("{} is denied by the operator of {cache}{colon}{}", self.pattern, self.reason)
     }
 
-    fn order(&self) -> (&[u8], &Key) {
-        (&self.prefix, &self.pattern)
+    fn order(&self) -> (&[u8], &Key, &Key) {
+        (&self.prefix, &self.pattern, &self.record)
     }
 }
 
@@ -124,9 +142,17 @@ fn lowercase(text: &str) -> Cow<'_, str> {
 pub(crate) struct DenyList {
     rules: Vec<Arc<Rule>>,
     filter: PrefixFilter,
+    markers: Records,
+    /// The key prefixes of this node's origins.
+    origins: Vec<String>,
 }
 
 impl DenyList {
+    /// Creates a list in which an inherited rule applies only to the keys of its own origin.
+    pub(crate) fn for_origins(prefixes: Vec<String>) -> Self {
+        Self { origins: prefixes, ..Self::default() }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
@@ -135,10 +161,30 @@ impl DenyList {
         self.rules.iter().map(|rule| &**rule)
     }
 
-    /// Adds or replaces a rule, or without a reason removes it.
-    pub(crate) fn set(&mut self, pattern: &Key, reason: Option<&Arc<str>>) {
-        let rule = Rule::new(pattern.clone(), reason.cloned().unwrap_or_default());
-        self.filter.insert(&rule.prefix, pattern.as_str().contains(['*', '?']));
+    /// Returns the key and the reason of each rule and marker.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (&Key, &Arc<str>)> {
+        self.iter().map(|rule| (&rule.record, &rule.reason)).chain(&self.markers)
+    }
+
+    /// Returns the inherited records by the prefix of their origin.
+    pub(crate) fn inherited(&self) -> BTreeMap<String, Records> {
+        let mut origins: BTreeMap<String, Records> = BTreeMap::new();
+        for (key, reason) in self.records() {
+            if let Some(InheritedKey { prefix, .. }) = InheritedKey::parse(key) {
+                origins.entry(prefix.to_owned()).or_default().insert(key.clone(), reason.clone());
+            }
+        }
+        origins
+    }
+
+    /// Adds or replaces a record, or without a reason removes it.
+    pub(crate) fn set(&mut self, record: &Key, reason: Option<&Arc<str>>) {
+        let Some(rule) = Rule::new(record, reason.cloned().unwrap_or_default()) else {
+            self.markers.remove(record);
+            self.markers.extend(reason.map(|reason| (record.clone(), reason.clone())));
+            return;
+        };
+        self.filter.insert(&rule.prefix, rule.pattern.as_str().contains(['*', '?']));
         let found = self.rules.binary_search_by(|other| other.order().cmp(&rule.order()));
         self.rules.splice(found.map_or_else(|at| at..at, |at| at..at + 1), reason.map(|_| Arc::new(rule)));
     }
@@ -149,6 +195,14 @@ impl DenyList {
 
     /// Returns the rules that may match `name`, one of its versions, or a key below it.
     pub(crate) fn concerning(&self, name: &str) -> Vec<&Rule> {
+        let mut found = self.search(name);
+        found.retain(|rule| {
+            InheritedKey::parse(&rule.record).is_none_or(|key| !is_taken_over(key.prefix, name, &self.origins))
+        });
+        found
+    }
+
+    fn search(&self, name: &str) -> Vec<&Rule> {
         let name = lowercase(name);
         let name = name.as_bytes();
         if !self.filter.may_concern(name) {

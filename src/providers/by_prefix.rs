@@ -11,9 +11,9 @@ use percent_encoding::percent_decode_str;
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane, Metric,
-        MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, RemovalPolicy, RequestPlan, Scoped,
-        ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
+        Admission, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane,
+        Metric, MissPolicy, Mount, Ownership, PendingResponse, Provider, ProviderError, RemovalPolicy, RequestPlan,
+        Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation, WatchOwnership,
     },
 };
 

@@ -38,6 +38,7 @@ use crate::{
         wire::calls::{Intend, PullCatalog},
     },
     operations::key_sets,
+    provider::deny::inherited::InheritedKey,
     runtime::{
         lifecycle::ActorKind,
         mailbox::{Envelope, receives},
@@ -345,7 +346,9 @@ impl State {
             [] => {}
             [Record { key, stamp, intent }] => {
                 let by = Some(&stamp.node).filter(|by| **by != self.parts.context.name).cloned();
-                self.parts.events.note(&What::Intended { key: key.clone(), intent: intent.clone(), by });
+                if let Some(key) = InheritedKey::parse(key).map_or_else(|| Some(key.clone()), InheritedKey::pattern) {
+                    self.parts.events.note(&What::Intended { key, intent: intent.clone(), by });
+                }
             }
             many => self.parts.events.note(&What::TakenOver(many.len())),
         }

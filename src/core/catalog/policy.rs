@@ -79,6 +79,11 @@ impl PolicyIndex {
         Self { parent_of, ..self }
     }
 
+    /// Confines the rules of each upstream tier to its keys, given the key prefixes of all origins.
+    pub(crate) fn with_origins(self, prefixes: Vec<String>) -> Self {
+        Self { denied: ArcSwap::from_pointee(DenyList::for_origins(prefixes)), ..self }
+    }
+
     /// Makes shared content inherit the pins of its links.
     pub(crate) fn with_links(self, index: Index) -> Self {
         Self { index: Some(index), ..self }
@@ -214,7 +219,7 @@ impl PolicyIndex {
         self.show_removals(catalog, catalog.keys().chain(self.removals().keys()));
         let shown = self.denied.load();
         let denied = catalog.keys().filter(|key| catalog.denial(key).is_some());
-        self.show_denials(catalog, &Vec::from_iter(shown.iter().map(|rule| &rule.pattern).chain(denied)));
+        self.show_denials(catalog, &Vec::from_iter(shown.records().map(|(key, _)| key).chain(denied)));
         self.patterns.store(Self::patterns_of(catalog).into());
         if let Some(changes) = &self.changes {
             changes.all_changed();

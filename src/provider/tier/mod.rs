@@ -6,6 +6,7 @@
 //!    |-- HEAD, X-Datad-Progress --------------------->| only during a long wait
 //!    |<-- X-Datad-Age-Ms, X-Datad-Validation ---------|
 //!    |<-- X-Datad-Tier; X-Datad-Reason, -Relayed -----| the last two with an error
+//!    |-- GET /-/deny -------------------------------->| once a minute, after a marked response
 //! ```
 //!
 //! Every origin gets the request headers, so a node need not be told that its origin is a cluster.
@@ -19,15 +20,18 @@ mod lower;
 mod mark;
 mod origin_call;
 mod progress;
+mod upstream;
 
 #[cfg(feature = "files")]
 pub(crate) use self::origin_call::LongQuery;
+pub use self::upstream::KeyOrigins;
 pub(crate) use self::{
     chain::{Chain, NodeId},
     lower::{LowerTier, report_age},
     mark::{FailureCause, is_marked, is_relayed_limit, mark, relayed_limit, stated_cause},
     origin_call::{OriginCall, UpstreamAge, is_confirmed_within},
     progress::Progress,
+    upstream::{HostKind, HttpOrigin, UpstreamRule},
 };
 
 /// An extension of a redirect whose target may be a node of an upstream tier.

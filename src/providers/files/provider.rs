@@ -17,8 +17,8 @@ use crate::{
     key::{Key, KeyError},
     provider::{
         Block, BlockSource, Body, CachedResponse, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane,
-        MissPolicy, Mount, PassThrough, Provider, ProviderError, RemovalPolicy, ScrubThrottle, ServeError, UpdateContext, UpdateError,
-        Validation, header_names::SHA256,
+        MissPolicy, Mount, PassThrough, Provider, ProviderError, RemovalPolicy, ScrubThrottle, ServeError,
+        UpdateContext, UpdateError, Validation, header_names::SHA256,
     },
     providers::{
         escape::object_key,

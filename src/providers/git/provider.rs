@@ -34,9 +34,9 @@ use super::{
 use crate::{
     key::{Key, KeyError},
     provider::{
-        Admission, Body, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane, Metric, MissPolicy, PassThrough,
-        PendingResponse, Provider, ProviderError, RemovalPolicy, Scoped, ScrubThrottle, ServeError, UpdateContext,
-        UpdateError, Validation, tier::Relocate,
+        Admission, Body, Capacity, DataVersion, Description, Freshness, KeyOrigins, Lane, Metric, MissPolicy,
+        PassThrough, PendingResponse, Provider, ProviderError, RemovalPolicy, Scoped, ScrubThrottle, ServeError,
+        UpdateContext, UpdateError, Validation, tier::Relocate,
     },
     providers::{exists_at_origin, key_store::KEY_FILE},
 };

@@ -26,15 +26,22 @@ use crate::{
     fs::{Durable, FileSystem, Os},
     key::{Key, KeyError},
     provider::{
-        Body, CachedResponse, Freshness, MissPolicy, Mount, Provider, ProviderError, RemovalPolicy, RequestPlan,
-        ServeError, StalePolicy, UpdateContext, UpdateError, Validation, content,
+        Body, CachedResponse, Freshness, KeyOrigins, MissPolicy, Mount, Provider, ProviderError, RemovalPolicy,
+        RequestPlan, ServeError, StalePolicy, UpdateContext, UpdateError, Validation, content,
         deny::is_from_tier,
         empty,
         expiry::{DEFAULT_LIFETIME, stated_max_age},
         header_names::{DOCUMENT, MAX_AGE, MOVED_TO, REMOVED},
         tier::OriginCall,
     },
-    providers::{AllowList, ByPrefix, Files, FilesConfig, Memory, Transport, origin::identity, parts::plain},
+    providers::{
+        AllowList, ByPrefix, Files, FilesConfig, Memory, Transport,
+        origin::{
+            identity,
+            tier_rules::{KeyLayout, TierOrigin},
+        },
+        parts::plain,
+    },
 };
 
 /// A mirror of one origin; see the [module](super). Send requests through the gateway or the
@@ -250,6 +257,17 @@ impl Provider for Mirror {
             format!(", min-age {}", humantime::format_duration(self.min_age))
         };
         [(setting, format!("{kind} at {}{min_age}", identity::describe(&site.client.http.origin)))].into()
+    }
+
+    fn key_origins(&self) -> KeyOrigins {
+        let site = &self.engine.site;
+        let layout = match self.engine.kind {
+            MirrorKind::Pypi => KeyLayout::Python,
+            MirrorKind::Apt | MirrorKind::Conda => KeyLayout::NamesInFiles,
+            MirrorKind::Oci => KeyLayout::Registry,
+            _ => KeyLayout::Paths,
+        };
+        KeyOrigins::one(&site.prefix, TierOrigin::at_folder(&site.client.http, &site.prefix, layout))
     }
 
     fn kind(&self) -> Option<String> {

@@ -13,7 +13,8 @@ use url::Url;
 use super::{
     egress::{is_same_host, redirect_refusal},
     error::{host, is_denial},
-    progress::PlainHosts,
+    hosts::KnownHosts,
+    progress::UpstreamWait,
     proxy::Proxy,
     transport::{Reach, Transport},
     upstreams::{UpstreamUrls, is_server_failure},
@@ -61,7 +62,7 @@ pub(crate) struct OriginHttp {
     pub(crate) private_origins: bool,
     /// Shared by all clones.
     pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
-    pub(crate) plain_hosts: Arc<PlainHosts>,
+    pub(crate) hosts: Arc<KnownHosts>,
 }
 
 impl OriginHttp {
@@ -165,18 +166,23 @@ impl OriginHttp {
         self.send_once(url, request).await
     }
 
-    async fn send_once(&self, url: &Url, mut request: Request<Bytes>) -> Result<Response<Body>, UpdateError> {
+    pub(super) async fn send_once(
+        &self,
+        url: &Url,
+        mut request: Request<Bytes>,
+    ) -> Result<Response<Body>, UpdateError> {
         OriginCall::annotate(request.headers_mut(), (self.target != Target::File).then_some(Duration::ZERO));
         let clock = OriginCall::clock();
         clock.note_waiting();
-        let followed = self.plain_hosts.follow_progress(url, &clock, || Box::pin(self.ask_progress(url, &request)));
+        let wait = UpstreamWait::new(&self.hosts, url, &clock);
+        let followed = wait.follow(|| Box::pin(self.ask_progress(url, &request)));
         let mut response = tokio::select! {
             biased;
-            response = self.transmit(url, &request) => response?,
+            response = wait.repeat(|| self.transmit(url, &request)) => response?,
             never = followed, if is_same_host(&self.origin, url) => match never {},
         };
         clock.note_received();
-        self.plain_hosts.note_response(url, &response);
+        self.hosts.note_response(url, &response);
         OriginCall::observe(response.headers_mut());
         if response.status() == StatusCode::FORBIDDEN
             && let Some(reason) = response.headers().get(DENIED)

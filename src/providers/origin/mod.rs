@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   tokens --> client: redirects, credentials, tiers --> transport --> pool: retries --> connections: HTTP/1.1, HTTP/2
-//!              (egress, progress, upstreams, wrong_content) (replaceable)                   (proxy, tls)
+//!              (egress, hosts, progress, upstreams,      (replaceable)                   (proxy, tls)
+//!               wrong_content)
 //! ```
 //!
 //! - **One client talks to HTTP origins** (`providers/origin/client.rs`), over a transport that the simulator replaces.
@@ -11,6 +12,7 @@
 //!   system's CAs once.
 //! - **HTTP/2 is for small responses.** Its streams share one TCP window, so bulk requests use HTTP/1.1, and a shared
 //!   connection that carries a large response takes no new requests.
+//! - **Only a host that has responded as a tier is asked for its deny rules** (`tier_rules`).
 //! - **Hosts from keys and redirects are untrusted:** their addresses are checked and pinned. The node follows
 //!   redirects in git's place, because git would forward credentials.
 
@@ -18,11 +20,13 @@ pub(super) mod client;
 pub(super) mod connections;
 pub(super) mod egress;
 pub(super) mod error;
+pub(super) mod hosts;
 pub(crate) mod identity;
 pub(super) mod pool;
-pub(super) mod progress;
+mod progress;
 pub(super) mod proxy;
 mod shared_connection;
+pub(super) mod tier_rules;
 pub(super) mod tls;
 pub(super) mod tokens;
 pub(super) mod transport;

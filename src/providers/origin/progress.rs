@@ -1,4 +1,7 @@
-//! Keeps a request's [clock](SilenceClock) from running out while an upstream tier is [working](Progress) on it.
+//! Waits for an upstream tier for as long as it is [working](Progress) on a request.
+//!
+//! The request's [clock](SilenceClock) does not run out meanwhile. If a timeout on the way ends the request, it is sent again, and joins
+//! the upstream's running check or fetch. That may be the upstream's request timeout, that of a proxy, or this node's read timeout.
 
 use std::{
     convert::Infallible,
@@ -7,60 +10,69 @@ use std::{
     time::Duration,
 };
 
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Response, StatusCode};
 use tokio::time::{Instant, sleep};
 use url::Url;
 
-use super::error::host;
-use crate::{
-    provider::{
-        Body, UpdateError,
-        silence::SilenceClock,
-        tier::{Progress, is_marked},
-    },
-    util::ttl_map::TtlMap,
+use super::hosts::KnownHosts;
+use crate::provider::{
+    Body, UpdateError,
+    silence::SilenceClock,
+    tier::{HostKind, Progress, is_marked},
 };
 
 /// The first query has 5 s for its answer before the request fails.
 const FIRST_QUERY: Duration = Duration::from_secs(15);
 /// The request fails this much later than at the upstream.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
-const HOSTS_MAX: usize = 1_024;
-const HOST_TTL: Duration = Duration::from_secs(24 * 3_600);
+const REPEAT_PAUSE: Duration = Duration::from_millis(100);
+/// Only a safeguard: checks, updates and clients give up long before.
+const REPEAT_WITHIN: Duration = Duration::from_secs(3_600);
 
-/// The hosts that have responded as real origins do, so that they get no queries.
-#[derive(Debug)]
-pub(crate) struct PlainHosts(Mutex<TtlMap<String, (), Instant>>);
+type Sent = Result<Response<Body>, UpdateError>;
 
-impl Default for PlainHosts {
-    fn default() -> Self {
-        Self(Mutex::new(TtlMap::new(HOSTS_MAX)))
-    }
+/// The wait for one response.
+pub(super) struct UpstreamWait<'a> {
+    hosts: &'a KnownHosts,
+    url: &'a Url,
+    clock: &'a SilenceClock,
+    began: Instant,
+    /// What the upstream has said last. Each repetition needs a new report that it is working.
+    reported: Mutex<Option<Progress>>,
 }
 
-impl PlainHosts {
-    pub(super) fn note_response(&self, url: &Url, response: &Response<Body>) {
-        if is_marked(response.headers()) {
-            self.hosts().remove(&host(url).to_owned());
-        // An error may come from a proxy in front of a tier.
-        } else if response.status().is_success() || response.status().is_redirection() {
-            self.hosts().insert(host(url).to_owned(), (), Instant::now(), HOST_TTL);
+impl<'a> UpstreamWait<'a> {
+    pub(super) fn new(hosts: &'a KnownHosts, url: &'a Url, clock: &'a SilenceClock) -> Self {
+        Self { hosts, url, clock, began: Instant::now(), reported: Mutex::default() }
+    }
+
+    /// Returns the first result of `send` that is not just the end of a wait.
+    pub(super) async fn repeat<F: Future<Output = Sent>>(&self, send: impl Fn() -> F) -> Sent {
+        loop {
+            let sent = send().await;
+            if !is_unfinished(&sent, *self.reported()) || self.began.elapsed() >= REPEAT_WITHIN {
+                return sent;
+            }
+            drop(sent);
+            self.reported().take_if(|progress| *progress == Progress::Working);
+            sleep(REPEAT_PAUSE).await;
         }
     }
 
-    /// Sends a `query` from time to time, and corrects `clock` by the answers. Run it beside the request for `url`.
-    pub(super) async fn follow_progress<F>(&self, url: &Url, clock: &SilenceClock, query: impl Fn() -> F) -> Infallible
+    /// Sends a `query` from time to time, and corrects the clock by the answers. Run it beside [`Self::repeat`].
+    pub(super) async fn follow<F>(&self, query: impl Fn() -> F) -> Infallible
     where
         F: Future<Output = Result<HeaderMap, UpdateError>>,
     {
-        let began = Instant::now();
-        clock.reaches(FIRST_QUERY).await;
-        while !self.contains(url) {
+        self.clock.reaches(FIRST_QUERY).await;
+        while self.hosts.kind_of(self.url) != Some(HostKind::Plain) {
             let answer = query().await;
-            match answer.as_ref().ok().and_then(Progress::of) {
-                Some(Progress::Working) => clock.note_silent_since(Instant::now()),
+            let progress = answer.as_ref().ok().and_then(Progress::of);
+            *self.reported() = progress;
+            match progress {
+                Some(Progress::Working) => self.clock.note_silent_since(Instant::now()),
                 Some(Progress::Failed) => {
-                    clock.note_silent_since(began);
+                    self.clock.note_silent_since(self.began);
                     break;
                 }
                 None if answer.is_ok_and(|headers| !is_marked(&headers)) => break,
@@ -71,11 +83,40 @@ impl PlainHosts {
         pending().await
     }
 
-    fn contains(&self, url: &Url) -> bool {
-        self.hosts().get(&host(url).to_owned(), Instant::now()).is_some()
+    fn reported(&self) -> MutexGuard<'_, Option<Progress>> {
+        self.reported.lock().expect("no panic under this lock")
     }
+}
 
-    fn hosts(&self) -> MutexGuard<'_, TtlMap<String, (), Instant>> {
-        self.0.lock().expect("no panic under this lock")
+/// Returns whether a request has only run out of time, given what the upstream has `reported` about it.
+fn is_unfinished<B, E>(sent: &Result<Response<B>, E>, reported: Option<Progress>) -> bool {
+    match sent {
+        Ok(response) if is_marked(response.headers()) => {
+            response.status() == StatusCode::GATEWAY_TIMEOUT && reported != Some(Progress::Failed)
+        }
+        Ok(response) => response.status().is_server_error() && reported == Some(Progress::Working),
+        Err(_) => reported == Some(Progress::Working),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::provider::header_names::TIER;
+
+    #[test]
+    fn a_request_is_repeated_only_while_an_upstream_is_working() {
+        let plain = |status: u16| Ok(Response::builder().status(status).body(()).unwrap());
+        let marked = |status: u16| Ok(Response::builder().status(status).header(TIER, "1").body(()).unwrap());
+        let reports = [None, Some(Progress::Working), Some(Progress::Failed)];
+        for (sent, expected) in [
+            (marked(504), [true, true, false]),
+            (marked(502), [false; 3]),
+            (plain(504), [false, true, false]),
+            (plain(404), [false; 3]),
+            (Err(()), [false, true, false]),
+        ] {
+            assert_eq!(reports.map(|reported| is_unfinished(&sent, reported)), expected, "{sent:?}");
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! What `deny` accepts and reports, and how far a rule reaches.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt};
+
+use datad_gossip::gateway::token_line;
 
 use super::{
     config, get,
@@ -153,4 +155,63 @@ async fn a_lower_tier_passes_on_refusals_also_in_a_later_outage() {
     upper.nodes[0].restart().await;
     upper.nodes[0].ask(&["deny", "--remove", "npm/demo"]).await.unwrap();
     eventually("it is allowed again", || async { get(port, paths[0]).await.status == 200 }).await;
+}
+
+#[tokio::test]
+async fn a_lower_tier_stores_the_rules_for_what_it_may_read() {
+    let origin = Registry::start().await;
+    let upstream = Upstream::start().await;
+    origin.publish("demo", "1.0.0", "code");
+    upstream.create("org/repo", &[("file", b"content")]).await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        fs::write(folder.path().join(name), text).unwrap();
+        folder.path().join(name).to_str().unwrap().to_owned()
+    };
+    let rules = file("rules", "lower read npm/demo org/repo");
+    let tokens = file("tokens", &token_line("lower", "secret"));
+    let options = ["--git", &upstream.git_template(), "--auth", "tokens", "--rules", &rules, "--tokens", &tokens];
+    let mut upper = origin.cluster(1, "npm=URL", &options).await;
+    let deny = async |rule| upper.nodes[0].ask(&["deny", rule, "--reason", "taken over"]).await.unwrap();
+    for rule in ["npm/demo@0.9.0", "npm/private@1.0.0", "org/*.bak"] {
+        deny(rule).await;
+    }
+
+    let host = format!("127.0.0.1:{}", upper.nodes[0].http);
+    let credentials = file("credentials", &format!("{host} bearer: secret"));
+    fs::set_permissions(&credentials, fs::Permissions::from_mode(0o600)).unwrap();
+    let url = format!("http://{host}");
+    let options = [format!("--mirror=js:npm={url}/npm"), format!("--git={url}/org/{{key}}.git")];
+    let mut lower =
+        Cluster::start(1, &config(), &[&options[0], &options[1], "--origin-credentials", &credentials]).await;
+    let node = &mut lower.nodes[0];
+    let paths = ["/js/demo/-/demo-1.0.0.tgz", "/repo/info/refs?service=git-upload-pack"];
+    assert_eq!(get(node.http, paths[0]).await.status, 200);
+    Checkout::clone(node.http, "/repo", &[]).await.unwrap();
+    let lists = async |port, rule| get(port, "/-/deny").await.text().contains(rule);
+    eventually("the first rule arrives", || lists(node.http, "js/demo@0.9.0")).await;
+
+    // A node that knows its origin as a tier asks it when it starts.
+    for rule in ["npm/demo@1.0.0", "org/r*"] {
+        deny(rule).await;
+    }
+    node.kill9();
+    node.restart().await;
+    for rule in ["js/demo@1.0.0", "\"r*\""] {
+        eventually("the rule arrives", || lists(node.http, rule)).await;
+    }
+    assert!(node.ask(&["deny", "--remove", "js/demo@1.0.0"]).await.unwrap_err().contains("remove it there"));
+    node.ask(&["deny", "js/own"]).await.unwrap();
+
+    upper.nodes[0].kill9();
+    node.kill9();
+    node.restart().await;
+    for path in paths {
+        let refused = get(node.http, path).await;
+        assert!(refused.status == 403 && refused.text().contains("taken over"), "{path}: {refused:?}");
+    }
+    let listed = node.ask(&["deny", "--list"]).await.unwrap();
+    assert!(listed.contains("upstream") && !listed.contains("private") && !listed.contains(".bak"), "{listed}");
+    let exported = node.ask(&["export"]).await.unwrap();
+    assert!(exported.contains("js/own") && !exported.contains("js/demo"), "{exported}");
 }

@@ -1,9 +1,11 @@
 //! What needs no real client and no command: nodes in this process, on a paused clock.
 
+mod deadlines;
 mod error_pages;
 mod gated;
 mod generations;
 mod hangs;
+mod inherited_rules;
 mod lifetimes;
 mod nodes;
 mod pointers;

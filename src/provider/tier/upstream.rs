@@ -1,0 +1,75 @@
+//! The origins of a provider, as far as they may be upstream tiers whose deny rules it inherits.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use async_trait::async_trait;
+
+use crate::provider::UpdateError;
+
+/// What a host is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HostKind {
+    Tier,
+    /// A real origin.
+    Plain,
+}
+
+/// A deny rule of an upstream tier, in the keys of this cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UpstreamRule {
+    pub(crate) pattern: String,
+    pub(crate) reason: String,
+}
+
+/// An HTTP origin.
+#[async_trait]
+pub(crate) trait HttpOrigin: Send + Sync {
+    /// Identifies its URL.
+    fn fingerprint(&self) -> String;
+
+    /// Returns what its latest response to this node has shown.
+    fn kind(&self) -> Option<HostKind>;
+
+    /// Completes when it has responded as a tier. Cancel safe.
+    async fn until_tier(&self);
+
+    /// Finds out what it is, by one anonymous HEAD request.
+    async fn probe(&self) -> Result<HostKind, UpdateError>;
+
+    /// Fetches its deny rules. [`UpdateError::NotFound`] means that it has no such list.
+    async fn deny_rules(&self) -> Result<Vec<UpstreamRule>, UpdateError>;
+}
+
+/// The origins by key prefix. A key belongs to the longest prefix, whose origin is `None` if it cannot be a tier.
+#[derive(Clone, Default)]
+pub struct KeyOrigins(pub(crate) BTreeMap<String, Option<Arc<dyn HttpOrigin>>>);
+
+impl KeyOrigins {
+    pub(crate) fn one(prefix: &str, origin: Arc<dyn HttpOrigin>) -> Self {
+        Self([(prefix.to_owned(), Some(origin))].into())
+    }
+
+    /// Adds the origins of the provider that has the keys with `prefix`.
+    pub(crate) fn mount(&mut self, prefix: &str, part: Self) {
+        self.0.retain(|other, _| !other.starts_with(prefix));
+        self.0.insert(prefix.to_owned(), None);
+        // Shorter prefixes come first, so that longer ones replace them.
+        for (inner, origin) in part.0 {
+            if inner.starts_with(prefix) {
+                self.0.insert(inner, origin);
+            } else if prefix.starts_with(&inner) {
+                self.0.insert(prefix.to_owned(), origin);
+            }
+        }
+    }
+
+    pub(crate) fn prefixes(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+}
+
+impl fmt::Debug for KeyOrigins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
