@@ -17,8 +17,8 @@ use crate::{
     key::Key,
     provider::{
         UpdateError,
-        deny::inherited::{self, Marker, PollStep, Records, poll_step},
-        tier::{HostKind, HttpOrigin},
+        deny::inherited::{self, Records},
+        tier::{HostKind, HttpOrigin, Marker, PollStep, poll_step},
     },
     runtime::{Shared, ports::registry::Which},
 };

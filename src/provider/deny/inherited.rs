@@ -11,16 +11,20 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::glob::after_prefix;
-use crate::{
-    key::{KEY_BYTES_MAX, Key},
-    provider::tier::{HostKind, UpstreamRule},
-};
+use crate::key::{KEY_BYTES_MAX, Key};
 
 const NAMESPACE: &str = "%upstream/";
 const SEPARATOR: &str = "%%";
 
 /// The reasons of records, by their keys.
 pub(crate) type Records = BTreeMap<Key, Arc<str>>;
+
+/// A deny rule of an upstream tier, in the keys of this cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UpstreamRule {
+    pub(crate) pattern: String,
+    pub(crate) reason: String,
+}
 
 /// The parts of a key in the namespace.
 #[derive(Debug, Clone, Copy)]
@@ -86,39 +90,6 @@ pub(crate) fn changes(stored: &Records, wanted: &Records) -> Vec<(Option<Arc<str
         groups.entry(None).or_default().push(key.clone());
     }
     groups.into_iter().rev().collect()
-}
-
-/// What the catalog says about an origin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Marker {
-    Missing,
-    /// It is a tier.
-    Current,
-    /// The records are from another URL.
-    Foreign,
-}
-
-/// What a node does about the rules of an origin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PollStep {
-    Nothing,
-    Probe,
-    Fetch,
-    /// Removes the records of a former origin.
-    Clear,
-}
-
-/// Decides by what the origin is known to be. `has_unexplained_copies` is set if the node has had its keys since before it started:
-/// they may have come from a tier before there were markers, and no request may ever show that.
-pub(crate) fn poll_step(kind: Option<HostKind>, marker: Marker, has_unexplained_copies: bool) -> PollStep {
-    match (kind, marker) {
-        // An unmarked response may be the maintenance page of a proxy.
-        (Some(HostKind::Tier), _) | (_, Marker::Current) => PollStep::Fetch,
-        (Some(HostKind::Plain), Marker::Foreign) => PollStep::Clear,
-        (None, Marker::Foreign) => PollStep::Probe,
-        (None, Marker::Missing) if has_unexplained_copies => PollStep::Probe,
-        (_, Marker::Missing) => PollStep::Nothing,
-    }
 }
 
 #[cfg(test)]
@@ -187,15 +158,5 @@ mod tests {
         let written = changes(&records("", &["a", "b"]), &records("", &["b", "c"]));
         let key = |rest| vec![record_key("", rest).unwrap()];
         assert_eq!(written, [(Some("bad".into()), key("c")), (None, key("a"))]);
-    }
-
-    #[test]
-    fn a_real_origin_is_never_asked_for_rules() {
-        for has_copies in [false, true] {
-            assert_eq!(poll_step(Some(HostKind::Plain), Marker::Missing, has_copies), PollStep::Nothing);
-        }
-        assert_eq!(poll_step(None, Marker::Missing, false), PollStep::Nothing);
-        assert_eq!(poll_step(None, Marker::Missing, true), PollStep::Probe);
-        assert_eq!(poll_step(Some(HostKind::Plain), Marker::Foreign, true), PollStep::Clear);
     }
 }

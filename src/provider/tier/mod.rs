@@ -31,7 +31,7 @@ pub(crate) use self::{
     mark::{FailureCause, is_marked, is_relayed_limit, mark, relayed_limit, stated_cause},
     origin_call::{OriginCall, UpstreamAge, is_confirmed_within},
     progress::Progress,
-    upstream::{HostKind, HttpOrigin, UpstreamRule},
+    upstream::{HostKind, HttpOrigin, Marker, PollStep, poll_step},
 };
 
 /// An extension of a redirect whose target may be a node of an upstream tier.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
 
-use crate::provider::UpdateError;
+use crate::provider::{UpdateError, deny::inherited::UpstreamRule};
 
 /// What a host is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,13 +12,6 @@ pub(crate) enum HostKind {
     Tier,
     /// A real origin.
     Plain,
-}
-
-/// A deny rule of an upstream tier, in the keys of this cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UpstreamRule {
-    pub(crate) pattern: String,
-    pub(crate) reason: String,
 }
 
 /// An HTTP origin.
@@ -71,5 +64,53 @@ impl KeyOrigins {
 impl fmt::Debug for KeyOrigins {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// What the catalog says about an origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Marker {
+    Missing,
+    /// It is a tier.
+    Current,
+    /// The records are from another URL.
+    Foreign,
+}
+
+/// What a node does about the rules of an origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PollStep {
+    Nothing,
+    Probe,
+    Fetch,
+    /// Removes the records of a former origin.
+    Clear,
+}
+
+/// Decides by what the origin is known to be. `has_unexplained_copies` is set if the node has had its keys since before it started:
+/// they may have come from a tier before there were markers, and no request may ever show that.
+pub(crate) fn poll_step(kind: Option<HostKind>, marker: Marker, has_unexplained_copies: bool) -> PollStep {
+    match (kind, marker) {
+        // An unmarked response may be the maintenance page of a proxy.
+        (Some(HostKind::Tier), _) | (_, Marker::Current) => PollStep::Fetch,
+        (Some(HostKind::Plain), Marker::Foreign) => PollStep::Clear,
+        (None, Marker::Foreign) => PollStep::Probe,
+        (None, Marker::Missing) if has_unexplained_copies => PollStep::Probe,
+        (_, Marker::Missing) => PollStep::Nothing,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_real_origin_is_never_asked_for_rules() {
+        for has_copies in [false, true] {
+            assert_eq!(poll_step(Some(HostKind::Plain), Marker::Missing, has_copies), PollStep::Nothing);
+        }
+        assert_eq!(poll_step(None, Marker::Missing, false), PollStep::Nothing);
+        assert_eq!(poll_step(None, Marker::Missing, true), PollStep::Probe);
+        assert_eq!(poll_step(Some(HostKind::Plain), Marker::Foreign, true), PollStep::Clear);
     }
 }

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::provider::{
     UpdateError,
-    deny::glob::after_prefix,
-    tier::{HostKind, HttpOrigin, Progress, UpstreamRule, is_marked},
+    deny::{glob::after_prefix, inherited::UpstreamRule},
+    tier::{HostKind, HttpOrigin, Progress, is_marked},
 };
 
 /// A full catalog with the longest patterns and reasons.

@@ -8,7 +8,8 @@ use super::{client::OriginClient, template::Remote};
 use crate::{
     provider::{
         KeyOrigins, UpdateError, async_trait,
-        tier::{HostKind, HttpOrigin, UpstreamRule},
+        deny::inherited::UpstreamRule,
+        tier::{HostKind, HttpOrigin},
     },
     providers::origin::{
         client::Target,

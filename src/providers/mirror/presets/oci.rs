@@ -182,11 +182,11 @@ impl Preset for Oci {
         let mut response = match split(exchange.path) {
             (PING, ..) => json_response(StatusCode::OK, &json!({})),
             (_, "tags", _) if !exchange.cluster.is_held(exchange.key) => {
-                let current = Box::pin(tags::serve(exchange, exchange.policy.lifetime(exchange.key)));
-                let open = |lifetime| tags::serve_other_variant(exchange, lifetime).boxed();
+                let current = Box::pin(tags::serve(self, exchange, exchange.policy.lifetime(exchange.key)));
+                let open = |lifetime| tags::serve_other_variant(self, exchange, lifetime).boxed();
                 exchange.with_fallback(current, &mut Variant::new(exchange, &open)).await?
             }
-            (_, "tags", _) => Box::pin(tags::serve_held(exchange)).await?,
+            (_, "tags", _) => Box::pin(tags::serve_held(self, exchange)).await?,
             (_, "blobs", _) => Box::pin(exchange.serve_shared(self)).await?,
             (_, "manifests", _) => exchange.serve_immutable(exchange.key).await?,
             (_, "referrers", _) => {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use headers::{Age, HeaderMapExt};
 use http::{HeaderMap, Method, Response, header};
 
-use super::{Oci, split};
 use crate::{
     key::Key,
     provider::HEADER,
@@ -15,6 +14,7 @@ use crate::{
         accept,
         exchange::{Exchange, Reply, is_failure},
         outage::driver::staleness,
+        preset::Preset,
         rules::Lifetime,
     },
 };
@@ -28,27 +28,31 @@ struct TagVariant {
 }
 
 /// Serves the manifest that the requested variant points to.
-pub(super) async fn serve(exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
-    serve_pointer(exchange, &exchange.text(exchange.key, lifetime).await?).await
+pub(super) async fn serve(preset: &dyn Preset, exchange: &Exchange<'_>, lifetime: Lifetime) -> Reply {
+    serve_pointer(preset, exchange, &exchange.text(exchange.key, lifetime).await?).await
 }
 
 /// Like [`serve`], but if the variant is stale, a later one shows whether the tag has moved.
-pub(super) async fn serve_held(exchange: &Exchange<'_>) -> Reply {
+pub(super) async fn serve_held(preset: &dyn Preset, exchange: &Exchange<'_>) -> Reply {
     let pointer = exchange.text(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
-    let own = serve_pointer(exchange, &pointer).await?;
+    let own = serve_pointer(preset, exchange, &pointer).await?;
     if staleness(pointer.headers()).is_none() || exchange.may_serve_older() {
         return Ok(own);
     }
     let Some(later) = Box::pin(moved_variant(exchange, pointer.body(), own.headers())).await else { return Ok(own) };
-    let moved = Box::pin(serve(&Exchange { key: &later, ..exchange.clone() }, Lifetime::Forever)).await?;
+    let moved = Box::pin(serve(preset, &Exchange { key: &later, ..exchange.clone() }, Lifetime::Forever)).await?;
     Ok(if is_accepted(moved.headers(), &accepted_by_client(exchange)) { moved } else { own })
 }
 
 /// Reads the tag as clients with another `Accept` header have got it, and returns a manifest that this client accepts.
-pub(super) async fn serve_other_variant(exchange: &Exchange<'_>, lifetime: Lifetime) -> Option<Reply> {
+pub(super) async fn serve_other_variant(
+    preset: &dyn Preset,
+    exchange: &Exchange<'_>,
+    lifetime: Lifetime,
+) -> Option<Reply> {
     let accepted = accepted_by_client(exchange);
     for variant in held_variants(exchange).await {
-        let reply = Box::pin(serve(&Exchange { key: &variant.key, ..exchange.clone() }, lifetime)).await;
+        let reply = Box::pin(serve(preset, &Exchange { key: &variant.key, ..exchange.clone() }, lifetime)).await;
         match &reply {
             Ok(manifest) if !is_accepted(manifest.headers(), &accepted) => {}
             // The other variants may name an earlier image.
@@ -60,9 +64,10 @@ pub(super) async fn serve_other_variant(exchange: &Exchange<'_>, lifetime: Lifet
     None
 }
 
-async fn serve_pointer(exchange: &Exchange<'_>, pointer: &Response<String>) -> Reply {
-    let path_of = |digest: &str| format!("{}/@manifests/{digest}", split(exchange.path).0);
-    exchange.serve_target(&Oci, exchange.key, pointer, &path_of).await
+async fn serve_pointer(preset: &dyn Preset, exchange: &Exchange<'_>, pointer: &Response<String>) -> Reply {
+    let repository = preset.family(exchange.path);
+    let path_of = |digest: &str| format!("{repository}/@manifests/{digest}");
+    exchange.serve_target(preset, exchange.key, pointer, &path_of).await
 }
 
 /// Returns the latest variant that could have named `manifest` too, if it names another `digest`.
