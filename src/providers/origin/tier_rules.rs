@@ -19,7 +19,7 @@ use super::{
     identity,
 };
 use crate::provider::{
-    UpdateError,
+    STALE_PREFIX, UpdateError,
     deny::{glob::after_prefix, inherited::UpstreamRule},
     tier::{HostKind, HttpOrigin, Progress, is_marked},
 };
@@ -105,7 +105,8 @@ impl HttpOrigin for TierOrigin {
     }
 
     async fn deny_rules(&self) -> Result<Vec<UpstreamRule>, UpdateError> {
-        let path = self.http.origin.path();
+        // The prefix is no part of the upstream's keys.
+        let path = self.http.origin.path().replacen(&format!("{STALE_PREFIX}/"), "/", 1);
         let mut refusal = UpdateError::NotFound;
         for (slash, _) in path.match_indices('/') {
             let (root, below) = path.split_at(slash + 1);
