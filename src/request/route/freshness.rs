@@ -14,8 +14,8 @@ use crate::{
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{
-        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, Scope, VALIDATION, expiry, header_names::MAX_AGE,
-        tier::report_age,
+        AT_LEAST, Body, CHECKED, DataVersion, FRESH, LISTED, RemovalPolicy, Scope, VALIDATION, expiry,
+        header_names::MAX_AGE, tier::report_age,
     },
     request::{
         absence, loop_check,
@@ -28,6 +28,7 @@ use crate::{
     runtime::{
         Shared,
         nested::{Dependents, without_slot},
+        removals,
         validations::ValidationTerms,
     },
 };
@@ -107,6 +108,11 @@ impl Router {
             Ok(Some((_, Validated::UpdateFailed(Ensured::Pending)))) | Err(_) => return Err(self.still_fetching()),
             Ok(Some((node, Validated::UpdateFailed(failure)))) => {
                 let is_deleted = failure == Ensured::NotFound;
+                if is_deleted
+                    && matches!(removals::policy(&self.shared.context, &self.key), RemovalPolicy::Refuse { .. })
+                {
+                    return Err(RouteError::NotFound { key: self.key.clone() });
+                }
                 let error = self.error(Vec::from_iter(failure.into_attempt(node)));
                 match (serve_stale, error.kind()) {
                     (ServeStale::IfUpdateFails, FailureKind::Other | FailureKind::Loop) => {

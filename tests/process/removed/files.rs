@@ -215,7 +215,7 @@ async fn a_mass_loss_is_bridged_for_the_grace_period_and_then_no_longer_hides_a_
     for name in nightlies.iter().chain(&["a", "b"]) {
         assert_text(&cluster, &format!("/{name}"), name).await;
     }
-    cluster.until_converged().await;
+    cluster.until_stored().await;
     nightlies.iter().for_each(|name| upstream.remove_file(name));
     let bridged = reload(cluster.nodes[0].http, "/nightly/1").await;
     assert_eq!((bridged.text().as_str(), bridged.header("x-datad-validation")), ("nightly/1", "deleted"));

@@ -21,7 +21,7 @@ async fn an_index_that_became_private_ends_after_the_grace_period_and_its_artifa
     let mut cluster = Cluster::start(1, QUICK, &["--mirror", &format!("npm={} max-age=0s", gate.files_url())]).await;
     assert_status(&cluster, "/npm/demo", 200).await;
     assert_text(&cluster, "/npm/demo/-/demo-1.0.0.tgz", "tarball").await;
-    cluster.until_converged().await;
+    cluster.until_stored().await;
     gate.answer("demo", 401);
     assert_status(&cluster, "/npm/demo", 200).await;
     if restart_later(&mut cluster, AFTER_GRACE).await {
@@ -42,7 +42,7 @@ async fn packages_that_are_removed_one_by_one_are_no_mass_loss() {
         publish(&upstream, &gate, name);
         assert_status(&cluster, &format!("/npm/{name}"), 200).await;
     }
-    cluster.until_converged().await;
+    cluster.until_stored().await;
     for name in names {
         upstream.remove_file(name);
         assert_status(&cluster, &format!("/npm/{name}"), 404).await;

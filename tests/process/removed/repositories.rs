@@ -23,7 +23,7 @@ impl Held {
         let cluster = Cluster::start(nodes, QUICK, &[&["--git", &gate.mock.git_template()], options].concat()).await;
         Checkout::clone_large(cluster.nodes[0].http, "/repo", &[]).await.unwrap();
         cluster.nodes[0].ask(&["update", "repo", "--wait"]).await.unwrap();
-        cluster.until_converged().await;
+        cluster.until_stored().await;
         let object = format!("/repo/info/lfs/objects/{}/5", oids[0]);
         Self { cluster, gate, commit: upstream.head("repo").await, object, _upstream: upstream }
     }
