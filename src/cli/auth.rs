@@ -85,7 +85,7 @@ impl AuthOptions {
         if self.auth == Some(Auth::Tokens) && self.rules.is_none() {
             return wrong("--auth tokens needs --rules, a file with lines such as `alice read github.com/our-org/*`");
         }
-        let files = RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone(), jwt: None };
+        let files = RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone() };
         let jwt = self.jwt().map_err(Failure::Usage)?;
         let spelling = KeySpelling::of(provider);
         let rights = Rights::read_normalized(files, jwt, move |pattern| spelling.normalize(pattern));

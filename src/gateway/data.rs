@@ -272,9 +272,8 @@ fn for_client(response: Response<provider::Body>) -> Response<provider::Body> {
 /// Checks the right to read `key`, by the rules or at its origin.
 async fn authorize(state: &State, principal: &Principal, key: &Key, headers: &HeaderMap) -> Result<(), Problem> {
     let credential = headers.get(header::AUTHORIZATION);
-    let is_for_origin = || credential.is_none_or(|value| !state.auth.is_cluster_token(value));
-    match &state.origin {
-        Some(origin) if principal.needs_origin_check(key) && is_for_origin() => {
+    match state.origin_for(principal, credential) {
+        Some(origin) if !principal.may(Right::Read, key.as_str()) => {
             Box::pin(origin.authorize(&state.client, &principal.caller, key, credential)).await
         }
         _ => principal.authorize(Right::Read, key.as_str()),

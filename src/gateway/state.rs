@@ -6,6 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use http::HeaderValue;
 use tokio_util::sync::CancellationToken;
 
 #[cfg(feature = "metrics")]
@@ -19,7 +20,11 @@ use super::{
         limits::AdminLimits,
         webhook::{aliases::Renames, signature::WebhookSecret},
     },
-    auth::{authenticator::Authenticator, origin::OriginAuthorizer},
+    auth::{
+        authenticator::Authenticator,
+        origin::OriginAuthorizer,
+        principal::{Identity, Principal},
+    },
     client_limits::{Caller, ClientLimits},
     request_feed::RequestFeed,
     server::slow_readers::SlowReaders,
@@ -77,6 +82,18 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Returns the authorizer for a client that is unknown here, if origins decide about such clients.
+    pub(crate) fn origin_for(
+        &self,
+        principal: &Principal,
+        credential: Option<&HeaderValue>,
+    ) -> Option<&OriginAuthorizer> {
+        self.origin.as_ref().filter(|_| {
+            matches!(principal.identity, Identity::Anonymous | Identity::Unknown)
+                && credential.is_none_or(|value| !self.auth.is_cluster_token(value))
+        })
+    }
+
     /// Counts a request that a limit rejected or slowed down.
     pub(crate) fn count_throttled(&self, caller: &Caller, limit: &'static str) {
         #[cfg(feature = "metrics")]

@@ -13,7 +13,7 @@ use super::{
     early_response::send,
     hit::from_memory,
     policy::ServeStale,
-    removal,
+    removed_parent,
     route::Router,
     stale_warning, zone_reads,
 };
@@ -45,8 +45,8 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
     AtLeast::demanded(&parts.headers).map_err(|error| RouteError::Request(format!("{AT_LEAST}: {error}")))?;
     if parts.extensions.get::<ToHandler>().is_none() {
         check_denied(&shared.context, &shared.lookup, key)?;
-        if let Some(parent) = removal::refused_parent(shared, key) {
-            removal::recheck_parent(shared, parent).boxed().await?;
+        if let Some(parent) = removed_parent::find(shared, key) {
+            removed_parent::recheck(shared, parent).boxed().await?;
         }
     }
     if let Some(mut refusal) = shared.context.provider.as_ref().and_then(|provider| provider.refuse(key, &parts)) {

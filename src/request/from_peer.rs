@@ -14,7 +14,7 @@ use super::{
     correct_claim::correct_claim,
     local::serve_local,
     policy::{FromObserver, RequestPolicy},
-    removal,
+    removal, removed_parent,
     replay::Replay,
     route::Router,
 };
@@ -42,8 +42,8 @@ pub(crate) async fn serve_peer(
     }
     let limit = shared.context.config.request_patience;
     if matches!(purpose, Purpose::Serve | Purpose::Relay { .. }) && !request.headers().contains_key(VALIDATION) {
-        if let Some(parent) = removal::refused_parent(shared, key)
-            && let Err(error) = Box::pin(removal::recheck_parent(shared, parent)).await
+        if let Some(parent) = removed_parent::find(shared, key)
+            && let Err(error) = Box::pin(removed_parent::recheck(shared, parent)).await
         {
             return Ok(refused(&error));
         }

@@ -66,6 +66,7 @@ mod prebuffer;
 mod refetch_lost_version;
 mod relay;
 mod removal;
+mod removed_parent;
 mod replay;
 mod restart;
 mod resume;

@@ -3,21 +3,21 @@
 //! A request for such a key is validated whatever its provider says, and gets the copy only if that check succeeds. The holder that
 //! validates repeats the origin's refusal for `not_found_ttl`, so the origin gets one request in that time from the whole cluster.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use http::request::Parts;
 
-use super::{absence, age::client_limit, revalidate::revalidate};
+use super::{absence, age::client_limit};
 use crate::{
     core::{
         catalog::Refusal,
-        router::{Awaits, StaleReason, Validated},
+        router::{StaleReason, Validated},
     },
     key::Key,
     net::wire::Ensured,
-    provider::{RemovalPolicy, Scope, expiry::Lifetime},
+    provider::{RemovalPolicy, expiry::Lifetime},
     route_error::RouteError,
-    runtime::{Shared, nested::without_slot, removals, validations::ValidationTerms},
+    runtime::{Shared, removals},
 };
 
 /// Returns what clients get in place of the copy of `key` itself, if anything.
@@ -43,30 +43,6 @@ pub(super) fn max_age(shared: &Shared, key: &Key, request: &Parts) -> Option<Dur
         Some(Lifetime::Forever | Lifetime::Origin) | None => None,
     };
     [Some(shared.context.config.not_found_ttl), of_copy, client_limit(request)].into_iter().flatten().min()
-}
-
-/// Returns the refused key that `key` belongs to, such as the repository of an LFS object.
-pub(super) fn refused_parent(shared: &Shared, key: &Key) -> Option<(Key, Refusal)> {
-    if !shared.lookup.policy.has_removals() {
-        return None;
-    }
-    let parent = removals::removed_with(&shared.context, &shared.lookup, key)?;
-    refusal(shared, &parent).map(|refusal| (parent, refusal))
-}
-
-/// Fails unless the origin serves the refused `parent` again.
-pub(super) async fn recheck_parent(shared: &Arc<Shared>, (parent, refusal): (Key, Refusal)) -> Result<(), RouteError> {
-    let context = &shared.context;
-    let main_names = context.provider.as_ref().and_then(|provider| provider.scoped(&parent)?.main_names());
-    let terms = ValidationTerms {
-        scope: main_names.unwrap_or_else(Scope::all),
-        max_age: context.config.not_found_ttl,
-        wait: context.wait_for(&parent),
-        awaits: Awaits::Copy,
-    };
-    let validated = without_slot(Box::pin(revalidate(shared, &parent, &terms, &[]))).await;
-    let is_back = matches!(validated, Some((_, Validated::Fresh { .. } | Validated::FreshAt { .. })));
-    if is_back || self::refusal(shared, &parent).is_none() { Ok(()) } else { Err(error(refusal, parent)) }
 }
 
 /// Returns a holder's reply to the validation of a refused key.

@@ -68,7 +68,7 @@ async fn large_files_cloned_everywhere_at_once_are_fetched_once() {
     cluster.until_members_are(3).await;
     for node in &cluster.nodes {
         eventually("the copies are there again", || async {
-            Checkout::clone_large(node.http, "/some/repo", &[])
+            Checkout::clone_large(node.http, "/-/stale/some/repo", &[])
                 .await
                 .is_ok_and(|clone| clone.read("one.bin").len() == one.len())
         })

@@ -23,9 +23,12 @@ async fn check_content(node: &Serve, release: &str, name: &str) {
     assert_eq!(pins, [json!([pinned, 3]), json!(["pattern/*", 1])], "{name}");
     if name == "git" && release == "0.2.0" {
         // That release stored no LFS objects.
-        assert_eq!(Checkout::clone(node.http, "/org/repo", &["--branch=v1"]).await.unwrap().read("name"), "content");
+        assert_eq!(
+            Checkout::clone(node.http, "/-/stale/org/repo", &["--branch=v1"]).await.unwrap().read("name"),
+            "content"
+        );
     } else if name == "git" {
-        let checkout = Checkout::clone_large(node.http, "/org/repo", &["--branch=v1"]).await.unwrap();
+        let checkout = Checkout::clone_large(node.http, "/-/stale/org/repo", &["--branch=v1"]).await.unwrap();
         assert_eq!([checkout.read("name"), checkout.read("large.bin")], ["content", "large file content"]);
     } else {
         let large: Vec<u8> = (0..251).cycle().take(3_000_000).collect();
@@ -179,7 +182,7 @@ async fn released_routes_fields_and_metrics_still_exist() {
     origin.create("org/repo", &[("name", b"content")]).await;
     let cluster = Cluster::start(2, QUICK, &["--git", &origin.git_template()]).await;
     let node = &cluster.nodes[0];
-    Checkout::clone(node.http, "/org/repo", &[]).await.unwrap();
+    Checkout::clone(node.http, "/-/stale/org/repo", &[]).await.unwrap();
     cluster.until_held("org/repo", 2).await;
     cluster.until_converged().await;
 

@@ -235,7 +235,7 @@ async fn an_origin_decides_who_reads_and_those_go_on_while_it_is_down() {
     upstream.set_down(true);
     tokio::time::sleep(Duration::from_secs(1)).await;
     for port in [one, two] {
-        clone_from(home.path(), port, path, &[]).await.unwrap();
+        clone_from(home.path(), port, "/-/stale/org/repo", &[]).await.unwrap();
         let refused = clone_from(home.path(), port, path, &["-c", "http.extraHeader=Authorization: Bearer x"]).await;
         assert!(refused.unwrap_err().contains("503"));
     }

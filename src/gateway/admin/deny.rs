@@ -1,23 +1,30 @@
 //! Lists, adds and removes deny rules.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use axum::{Extension, extract::State as Shared, response::Response};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
     coverage,
-    extract::{Parameters, Reader, ToDeny, json_response},
+    extract::{Parameters, ToDeny, json_response},
 };
 use crate::{
     api,
-    core::catalog::{DenyRule, Intent},
-    gateway::{auth::principal::Principal, problem::Problem, state::State},
+    core::catalog::{DenyRule, Intent, is_pattern},
+    gateway::{
+        auth::{origin::OriginAuthorizer, principal::Principal},
+        problem::Problem,
+        state::State,
+    },
     key::Key,
     provider::{deny::concern::concerns, tier::LowerTier},
 };
+
+/// How many of the repositories that a pattern covers are tried at their origin.
+const ASKED_MAX: usize = 100;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -29,22 +36,66 @@ pub(super) struct DenyParams {
 
 pub(super) async fn list(
     Shared(state): Shared<Arc<State>>,
-    Reader(principal): Reader,
+    Extension(principal): Extension<Principal>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    let credential = headers.get(header::AUTHORIZATION);
+    let origin = state.origin_for(&principal, credential);
+    if origin.is_none() {
+        principal.require_any_access()?;
+    }
+    let is_tier = LowerTier::parse(&headers).is_some();
     // A lower tier would drop the rules that this node has yet to learn.
-    if LowerTier::parse(&headers).is_some() && state.client.waits_to_be_ready().await.is_some() {
+    if is_tier && state.client.waits_to_be_ready().await.is_some() {
         return Err(Problem::not_ready("the node is still joining the cluster"));
     }
     let readable =
         Vec::from_iter(principal.readable_patterns().into_iter().filter_map(|pattern| Key::new(pattern).ok()));
-    let mut rules = state.client.deny_rules();
-    rules.retain(|DenyRule { pattern, .. }| {
-        principal.may_see_key(&state.client, pattern)
+    let mut shown = Vec::new();
+    for rule in state.client.deny_rules() {
+        let pattern = &rule.pattern;
+        let is_visible = principal.may_see_key(&state.client, pattern)
             || principal.may_deny(pattern.as_str())
-            || readable.iter().any(|readable| is_concerned(&state, pattern, readable))
-    });
-    Ok(json_response(api::documents::<_, api::DenyRule>(rules)))
+            || readable.iter().any(|readable| is_concerned(&state, pattern, readable));
+        if is_visible || is_readable_at(origin, &state, &principal, credential, pattern).await? {
+            let files = files_of_folder(&state, pattern).filter(|_| is_tier);
+            shown.extend(files.map(|pattern| DenyRule { pattern, ..rule.clone() }));
+            shown.push(rule);
+        }
+    }
+    Ok(json_response(api::documents::<_, api::DenyRule>(shown)))
+}
+
+/// Returns a pattern for the files of a key that is a folder. A lower tier has each of them as a key.
+fn files_of_folder(state: &State, rule: &Key) -> Option<Key> {
+    let files = format!("{rule}/*");
+    let is_folder = !rule.as_str().ends_with('*') && state.client.key_of(&format!("/{files}")).ok()? == *rule;
+    Key::new(files).ok().filter(|_| is_folder)
+}
+
+/// Returns whether `origin` lets the client read a repository that `rule` denies.
+///
+/// # Errors
+/// The origin cannot tell, or rejects the credential. A lower tier would take a shorter list for removed rules.
+async fn is_readable_at(
+    origin: Option<&OriginAuthorizer>,
+    state: &State,
+    principal: &Principal,
+    credential: Option<&HeaderValue>,
+    rule: &Key,
+) -> Result<bool, Problem> {
+    let Some(origin) = origin.filter(|_| state.transport.mount_of(rule).is_none()) else { return Ok(false) };
+    let keys = if is_pattern(rule) { state.client.covered_by(rule).await } else { vec![rule.clone()] };
+    let repositories = BTreeSet::from_iter(keys.iter().map(|key| state.client.read_as(key)));
+    for repository in repositories.iter().take(ASKED_MAX) {
+        match origin.authorize(&state.client, &principal.caller, repository, credential).await {
+            Ok(()) => return Ok(true),
+            Err(problem) if problem.status() == StatusCode::FORBIDDEN => {}
+            Err(problem) if problem.status() == StatusCode::UNAUTHORIZED && credential.is_none() => {}
+            Err(problem) => return Err(problem),
+        }
+    }
+    Ok(false)
 }
 
 fn is_concerned(state: &State, rule: &Key, readable: &Key) -> bool {

@@ -89,11 +89,6 @@ impl Principal {
         self.rights.as_ref().is_some_and(|policy| policy.rules.decide(None, Right::Read, key.as_str()).is_none())
     }
 
-    /// Returns whether only the origin could grant access: the client is unknown here, and the key is not public.
-    pub(crate) fn needs_origin_check(&self, key: &Key) -> bool {
-        matches!(self.identity, Identity::Anonymous | Identity::Unknown) && !self.may(Right::Read, key.as_str())
-    }
-
     /// Requires `right` on `what`.
     pub(crate) fn authorize(&self, right: Right, what: &str) -> Result<(), Problem> {
         let changes = !matches!(right, Right::Read | Right::Monitor);

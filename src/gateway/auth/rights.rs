@@ -29,8 +29,6 @@ pub struct RightsFiles {
     pub rules: Option<PathBuf>,
     /// The subjects' token hashes, one [`token_line`](crate::gateway::token_line) each.
     pub tokens: Option<PathBuf>,
-    /// A JWKS file, and the audience that JWTs must name. Any issuer passes; [`Rights::read_with_jwt`] can require one.
-    pub jwt: Option<(PathBuf, String)>,
 }
 
 /// Which JSON Web Tokens a gateway accepts. The `sub` claim names the subject, and `groups` its groups.
@@ -61,8 +59,8 @@ impl JwtConfig {
         Self { verifier: Verifier { audience: audience.into(), issuer: None }, keys }
     }
 
-    /// Requires exactly this `iss` claim. Always set it: identity providers may sign for all their tenants with the
-    /// same keys.
+    /// Requires exactly this `iss` claim. [`Rights`] refuses a configuration without it, because identity providers may
+    /// sign for all their tenants with the same keys.
     #[must_use]
     pub fn issuer(mut self, issuer: impl Into<String>) -> Self {
         self.verifier.issuer = Some(issuer.into());
@@ -90,24 +88,29 @@ impl Rights {
         Self::read_normalized(files, None, str::to_owned)
     }
 
-    /// Reads the files, and uses `jwt` instead of [`RightsFiles::jwt`]. Makes no network request.
+    /// Reads the files, and also accepts the tokens that `jwt` describes. Makes no network request.
     ///
     /// # Errors
-    /// See [`Rights::read`].
+    /// As [`Rights::read`], or `jwt` has no [issuer](JwtConfig::issuer).
     pub fn read_with_jwt(files: RightsFiles, jwt: JwtConfig) -> io::Result<Self> {
         Self::read_normalized(files, Some(jwt), str::to_owned)
     }
 
-    /// Reads the files, and the rules as [`Rules::read_normalized`] does. `jwt` overrides [`RightsFiles::jwt`].
+    /// Reads the files, and the rules as [`Rules::read_normalized`] does.
     ///
     /// # Errors
-    /// See [`Rights::read`].
+    /// See [`Rights::read_with_jwt`].
     pub fn read_normalized(
         files: RightsFiles,
         jwt: Option<JwtConfig>,
         normalize: impl Fn(&str) -> String + Send + 'static,
     ) -> io::Result<Self> {
-        let jwt = jwt.or_else(|| files.jwt.clone().map(|(file, audience)| JwtConfig::from_file(file, audience)));
+        if jwt.as_ref().is_some_and(|jwt| jwt.verifier.issuer.as_deref().is_none_or(str::is_empty)) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "JWT keys need an issuer: call `JwtConfig::issuer`",
+            ));
+        }
         let paths = [files.rules.as_ref(), files.tokens.as_ref(), jwt.as_ref().and_then(JwtConfig::file)];
         let paths: Vec<PathBuf> = paths.into_iter().flatten().cloned().collect();
         Reloadable::new(paths, move |_, errors| Ok(Policy::read(&files, jwt.as_ref(), &normalize, errors)))

@@ -6,7 +6,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::signature::KeyPair;
 
 use super::*;
-use crate::gateway::{Rights, RightsFiles, token_line};
+use crate::gateway::{JwtConfig, Rights, RightsFiles, token_line};
 
 const RULES: &str = "\
 alice     read,update,pin  a/* b?
@@ -27,7 +27,7 @@ fn rules(folder: &Path) -> impl FnOnce(GatewayBuilder) -> GatewayBuilder {
     std::fs::write(folder.join("rules"), RULES).unwrap();
     let lines = ["alice", "bob", "carol", "watcher", "drainer"].map(|name| token_line(name, name));
     std::fs::write(folder.join("tokens"), lines.join("\n")).unwrap();
-    let rights = Rights::read(RightsFiles { rules, tokens, jwt: None }).unwrap();
+    let rights = Rights::read(RightsFiles { rules, tokens }).unwrap();
     |gateway| gateway.rights(rights)
 }
 
@@ -221,12 +221,15 @@ async fn a_signed_token_counts_until_it_expires() {
     let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": encode(key.public_key().as_ref()) }] });
     std::fs::write(folder.path().join("keys"), keys.to_string()).unwrap();
     std::fs::write(folder.path().join("rules"), "@staff read a/*\n").unwrap();
-    let jwt = Some((folder.path().join("keys"), "datad".to_owned()));
-    let rights = Rights::read(RightsFiles { rules: Some(folder.path().join("rules")), tokens: None, jwt }).unwrap();
+    let files = RightsFiles { rules: Some(folder.path().join("rules")), tokens: None };
+    let jwt = JwtConfig::from_file(folder.path().join("keys"), "datad");
+    assert!(Rights::read_with_jwt(files.clone(), jwt.clone()).unwrap_err().to_string().contains("need an issuer"));
+    let rights = Rights::read_with_jwt(files, jwt.issuer("us")).unwrap();
     let front = front_with(|gateway| gateway.rights(rights)).await;
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
     for (expires, status) in [(now + 60, 200), (now - 600, 401)] {
-        let claims = json!({ "sub": "alice", "aud": ["datad"], "exp": expires, "groups": ["staff"] }).to_string();
+        let claims =
+            json!({ "iss": "us", "sub": "alice", "aud": ["datad"], "exp": expires, "groups": ["staff"] }).to_string();
         let signed = format!("{}.{}", encode(br#"{"alg":"EdDSA"}"#), encode(claims.as_bytes()));
         let token = format!("{signed}.{}", encode(key.sign(signed.as_bytes()).as_ref()));
         assert_eq!(front.ask(request("GET", "/a/x", &token)).await.status(), status);

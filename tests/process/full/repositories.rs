@@ -17,7 +17,7 @@ async fn cluster(disk: &SmallDisk, nodes: usize, upstream: &Upstream) -> Cluster
 async fn clone(node: &Serve, options: &[&str]) -> Checkout {
     // Git gives up after a silence that is shorter than the wait for an eviction.
     let impatient = ["-c", "http.lowSpeedLimit=1", "-c", "http.lowSpeedTime=7"];
-    Checkout::clone(node.http, "/repo", &[&impatient, options].concat()).await.unwrap()
+    Checkout::clone(node.http, "/-/stale/repo", &[&impatient, options].concat()).await.unwrap()
 }
 
 async fn until_mirrored(cluster: &Cluster) {
@@ -79,7 +79,8 @@ async fn a_push_that_does_not_fit_into_the_mirror_is_relayed() {
     disk.make_room();
     until_mirrored(&cluster).await;
     upstream.set_down(true);
-    let listed = git(Path::new("/"), ["ls-remote", &format!("http://127.0.0.1:{}/repo", node.http)]).await.unwrap();
+    let listed =
+        git(Path::new("/"), ["ls-remote", &format!("http://127.0.0.1:{}/-/stale/repo", node.http)]).await.unwrap();
     assert!(listed.contains(&pushed), "{listed}");
 }
 

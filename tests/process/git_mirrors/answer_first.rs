@@ -117,7 +117,7 @@ async fn an_outage_lists_the_old_tip_of_a_branch_that_nobody_has_fetched() {
     assert!(git(Path::new("/"), no_cache).await.unwrap().contains(&pages));
     assert!(ls_remote(&url(node), 2).await.unwrap().contains(&pages), "within the maximum age, no listing goes back");
     lab.upstream.set_down(true);
-    let listed = ls_remote(&url(node), 2).await.unwrap();
+    let listed = ls_remote(&stale_url(node), 2).await.unwrap();
     assert!(listed.contains(PAGES) && !listed.contains(&pages), "{listed}");
 }
 
@@ -244,7 +244,7 @@ async fn the_rest_of_a_first_mirror_is_fetched_after_an_outage() {
     lab.upstream.set_down(false);
     lab.until_mirrored().await;
     lab.upstream.set_down(true);
-    assert!(ls_remote(&url(node), 0).await.unwrap().contains("refs/pull/1/head"));
+    assert!(ls_remote(&stale_url(node), 0).await.unwrap().contains("refs/pull/1/head"));
 }
 
 #[tokio::test]

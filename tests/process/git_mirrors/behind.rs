@@ -63,14 +63,14 @@ async fn a_commit_that_was_fetched_by_id_is_deepened_without_the_origin() {
         Job::new(&url(node), 2).await.fetch(&["--depth=1"], &pull).await;
         lab.until_mirrored().await;
         lab.cluster.until_converged().await;
-        let job = Job::new(&url(node), protocol).await;
+        let job = Job::new(&stale_url(node), protocol).await;
         assert_eq!(job.fetch(&["--depth=1"], &pull).await, 1);
         let requests = lab.upstream.requests();
         assert_eq!(job.fetch(&["--deepen=3"], &pull).await, 4);
         assert!(protocol == 0 || lab.upstream.requests() == requests, "only a listing asks the origin");
         lab.upstream.set_down(true);
         assert_eq!(job.fetch(&["--deepen=1"], &pull).await, 5);
-        assert!(!ls_remote(&url(node), protocol).await.unwrap().contains("datad"));
+        assert!(!ls_remote(&stale_url(node), protocol).await.unwrap().contains("datad"));
         lab.upstream.set_down(false);
         lab.until_fresh().await;
     }
@@ -139,7 +139,7 @@ async fn unshallow_skips_only_the_commit_that_the_origin_lacks_and_does_so_in_an
     }
     lab.at_origin(&["branch", "-D", "kept"]).await;
     for ((job, purged), node) in jobs.iter().zip(&lab.cluster.nodes) {
-        job.git(&["remote", "set-url", "origin", &url(node)]).await;
+        job.git(&["remote", "set-url", "origin", &stale_url(node)]).await;
         job.fetch(&["--unshallow"], "main").await;
         assert_eq!((job.count(&kept).await, job.count(purged).await), (4, 1), "{}", node.name);
         lab.until_mirrored().await;
@@ -184,7 +184,7 @@ async fn an_excluded_reference_is_the_origins() {
     lab.until_mirrored().await;
     lab.cluster.until_converged().await;
     lab.upstream.set_down(true);
-    let job = Job::new(&url(&lab.cluster.nodes[0]), 2).await;
+    let job = Job::new(&stale_url(&lab.cluster.nodes[0]), 2).await;
     assert_eq!(job.fetch(&["--shallow-exclude=main"], "feature").await, 2);
 }
 
@@ -259,7 +259,7 @@ async fn only_the_first_filtered_clone_starts_the_download_of_a_large_push() {
     lab.until_mirrored().await;
     assert!(lab.upstream.packs(REPO) <= packs + 3, "the download that yields, one relay, and the pending fetch");
     lab.upstream.set_down(true);
-    clone(node, &[]).await;
+    stale_clone(node).await;
 }
 
 #[tokio::test]
@@ -290,14 +290,14 @@ async fn a_stale_upstream_only_moves_a_lower_tier_forward() {
     let job = Job::new(&url(&lab.cluster.nodes[1]), 2).await;
     job.git(&["fetch", "--no-tags", "origin", "ahead", "ahead-too"]).await;
     lab.upstream.set_down(true);
-    assert!(!ls_remote(&url(&lab.cluster.nodes[1]), 2).await.unwrap().contains(&newer));
+    assert!(!ls_remote(&stale_url(&lab.cluster.nodes[1]), 2).await.unwrap().contains(&newer));
 
     eventually("the lower tier has failed over", || async {
-        ls_remote(&url(lower), 2).await.unwrap().contains(&ahead)
+        ls_remote(&stale_url(lower), 2).await.unwrap().contains(&ahead)
     })
     .await;
     for protocol in [0, 2] {
-        let listed = ls_remote(&url(lower), protocol).await.unwrap();
+        let listed = ls_remote(&stale_url(lower), protocol).await.unwrap();
         for (name, id) in [
             ("main", &newer),
             ("created", &created),

@@ -118,6 +118,10 @@ async fn clone(node: &Serve, options: &[&str]) -> Checkout {
     Checkout::clone(node.http, &format!("/{REPO}"), options).await.unwrap()
 }
 
+async fn stale_clone(node: &Serve) -> Checkout {
+    Checkout::clone(node.http, &format!("/-/stale/{REPO}"), &[]).await.unwrap()
+}
+
 async fn ls_remote(url: &str, protocol: u8) -> Result<String, String> {
     git(Path::new("/"), ["-c", &format!("protocol.version={protocol}"), "ls-remote", "--symref", url]).await
 }

@@ -41,9 +41,9 @@ async fn a_first_mirror_serves_its_branches_but_no_incomplete_listing() {
     lab.upstream.let_through(100_000);
     lab.assert_clones_are_current().await;
     lab.upstream.set_down(true);
-    clone(node, &[]).await;
+    stale_clone(node).await;
     for protocol in [0, 2] {
-        ls_remote(&url(node), protocol).await.unwrap_err();
+        ls_remote(&stale_url(node), protocol).await.unwrap_err();
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn job(node: &Serve, protocol: u8, revision: &str) -> Result<St
     let folder = tempfile::tempdir().unwrap();
     let version = format!("protocol.version={protocol}");
     git(folder.path(), ["init", "--quiet"]).await?;
-    git(folder.path(), ["-c", &version, "fetch", "--quiet", "--depth=1", &url(node), revision]).await?;
+    git(folder.path(), ["-c", &version, "fetch", "--quiet", "--depth=1", &stale_url(node), revision]).await?;
     git(folder.path(), ["rev-parse", "FETCH_HEAD"]).await
 }
 

@@ -88,7 +88,14 @@ async fn a_pull_in_an_outage_fails_and_keeps_the_pushed_commit() {
         }
         assert_eq!(developer.git(&["log", "-1", "--format=%s"]).await.unwrap(), "pushed");
 
-        relay::job(node, 2, &head).await.unwrap();
+        let job = tempfile::tempdir().unwrap();
+        git(job.path(), ["init"]).await.unwrap();
+        git(
+            job.path(),
+            ["fetch", "--no-tags", "--prune", "--depth=1", &url(node), &format!("+{head}:refs/remotes/origin/main")],
+        )
+        .await
+        .unwrap();
         let file = get(node.http, &format!("/{REPO}/-/raw/main/file")).await.unwrap();
         assert_eq!((file.text().as_str(), file.header("x-datad-validation")), ("first", "unavailable"));
     }
@@ -165,7 +172,7 @@ async fn the_tier_that_faces_the_client_decides_and_its_policy_is_reloadable() {
 async fn git_prints_why_a_request_has_failed_and_a_lower_tier_gets_the_status() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("access.log");
-    let lab = Mirrored::start(1, &format!("access_log = {log:?}\ngit_stale = 'serve'")).await;
+    let lab = Mirrored::start(1, &format!("access_log = {log:?}")).await;
     let node = &lab.cluster.nodes[0];
     let lower = Cluster::start(1, QUICK, &["--git", &url(node).replace(REPO, "{key}")]).await;
     lower.nodes[0].ask(&["update", REPO, "--wait"]).await.unwrap();

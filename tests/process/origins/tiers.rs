@@ -25,7 +25,17 @@ async fn origin() -> Upstream {
 /// Starts a tier with the same maximum age for repositories and files.
 async fn tier(nodes: usize, [git, files]: [String; 2], max_age: &str, change: impl Fn(&mut Serve)) -> Cluster {
     let files = format!("files={files} max-age={max_age}");
-    let options = ["--git", &git, "--git-max-age", max_age, "--mirror", &files, "--validation-timeout", "8s"];
+    let options = [
+        "--git",
+        &git,
+        "--git-max-age",
+        max_age,
+        "--mirror",
+        &files,
+        "--validation-timeout",
+        "8s",
+        "--git-stale=serve",
+    ];
     // A busy node must not be taken for dead, or its keys would be fetched again.
     let config = if nodes > 1 { QUICK.replace("\"local\"", "\"lan\"") } else { QUICK.to_owned() };
     Cluster::start_with(nodes, &config, &options, change).await

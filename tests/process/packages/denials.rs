@@ -6,7 +6,7 @@ use datad_gossip::gateway::token_line;
 
 use super::{
     config, get,
-    harness::{Checkout, Cluster, Upstream, eventually},
+    harness::{Checkout, Cluster, Serve, Upstream, eventually},
     registry::{ABBREVIATED, RELOAD, Registry, sha256},
     request,
 };
@@ -214,4 +214,39 @@ async fn a_lower_tier_stores_the_rules_for_what_it_may_read() {
     assert!(listed.contains("upstream") && !listed.contains("private") && !listed.contains(".bak"), "{listed}");
     let exported = node.ask(&["export"]).await.unwrap();
     assert!(exported.contains("js/own") && !exported.contains("js/demo"), "{exported}");
+}
+
+#[tokio::test]
+async fn a_lower_tier_gets_the_rules_for_folders_and_with_the_credential_of_a_forge() {
+    let upstream = Upstream::start().await;
+    for key in ["org/one", "org/two"] {
+        upstream.create(key, &[("file", b"content")]).await;
+    }
+    upstream.set_authorization("Bearer secret");
+    let with_token = |node: &mut Serve| node.with_variable("DATAD_ORIGIN_CREDENTIALS", "127.0.0.1 bearer: secret");
+    let options = ["--git", &upstream.git_template(), "--auth", "origin"];
+    let forge_tier = Cluster::start_with(1, &config(), &options, with_token).await;
+    let source = tempfile::tempdir().unwrap();
+    let folder_tier =
+        Cluster::start(1, &config(), &["--files", source.path().to_str().unwrap(), "--key-depth=1"]).await;
+    let [forge_tier, folder_tier] = [&forge_tier.nodes[0], &folder_tier.nodes[0]];
+    forge_tier.ask(&["update", "org/two", "--wait"]).await.unwrap();
+    for (node, rule) in [(forge_tier, "org/one"), (forge_tier, "org/t*"), (forge_tier, "org/none"), (folder_tier, "a")]
+    {
+        node.ask(&["deny", rule]).await.unwrap();
+    }
+    assert_eq!(get(forge_tier.http, "/-/deny").await.text().trim(), "[]");
+
+    let git = format!("--git=http://127.0.0.1:{}/{{key}}", forge_tier.http);
+    let files = format!("--mirror=f:files=http://127.0.0.1:{}", folder_tier.http);
+    let lower = Cluster::start_with(1, &config(), &[&git, &files], with_token).await;
+    let port = lower.nodes[0].http;
+    for path in ["/org/one/info/refs?service=git-upload-pack", "/f/a/file"] {
+        assert_eq!(get(port, path).await.status, 403);
+    }
+    let rules = async || get(port, "/-/deny").await.text();
+    for rule in ["org/one", "org/t*", "f/a/*"] {
+        eventually("the rule arrives", async || rules().await.contains(rule)).await;
+    }
+    assert!(!rules().await.contains("org/none"));
 }
