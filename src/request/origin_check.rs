@@ -251,9 +251,12 @@ impl OriginCheck {
         if download.is_some()
             && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
             && self.download().await
-            && let Ok(Ok(version)) = timeout(shared.context.config.validation_timeout, provider.version(key)).await
         {
-            *target = Some(version.unwrap_or_default());
+            // An update that finds the same bytes in this response has asked the origin nothing, and reports nothing.
+            shared.routing.origins.report(&shared.lookup, key, OriginAnswer::Present).await;
+            if let Ok(Ok(version)) = timeout(shared.context.config.validation_timeout, provider.version(key)).await {
+                *target = Some(version.unwrap_or_default());
+            }
         }
         checked
     }

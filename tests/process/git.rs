@@ -143,7 +143,7 @@ async fn a_fetch_that_outlasts_the_request_is_504_and_goes_on_to_its_end() {
     }
     // There is no further request: it still arrives.
     let holders = cluster.until_held(REPO, 2).await;
-    let clone = Checkout::clone(cluster.other_than(&holders).http, "/some/repo", &[]).await.unwrap();
+    let clone = Checkout::clone(cluster.other_than(&holders).http, "/-/stale/some/repo", &[]).await.unwrap();
     assert_eq!(clone.read("file"), "one");
     assert_eq!(upstream.packs(REPO), 1);
 }

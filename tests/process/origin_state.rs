@@ -52,7 +52,7 @@ async fn an_expired_token_is_reported_at_every_node_and_deletes_nothing() {
         let output =
             doctor.args(["doctor", "--at", &format!("http://127.0.0.1:{}", node.http)]).output().await.unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains("renew the node's credentials"), "{output:?}");
-        assert_eq!(Checkout::clone(node.http, "/org/repo", &[]).await.unwrap().read("README"), "hello");
+        assert_eq!(Checkout::clone(node.http, "/-/stale/org/repo", &[]).await.unwrap().read("README"), "hello");
     }
 
     upstream.set_authorization(valid);

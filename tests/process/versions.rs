@@ -78,7 +78,7 @@ async fn what_earlier_versions_wrote_is_served_without_the_origin() {
         };
         let cluster = start("git", "http://127.0.0.1:1/{key}").await;
         let port = cluster.nodes[0].http;
-        assert_eq!(head_at(port, "org/repo").await, "6046c70ec9a675df3a029f231afcc371722a46d7", "{version}");
+        assert_eq!(head_at(port, "-/stale/org/repo").await, "6046c70ec9a675df3a029f231afcc371722a46d7", "{version}");
         let cluster = start("files", "http://127.0.0.1:1/").await;
         let port = cluster.nodes[0].http;
         assert_eq!(get(port, "/a").await.unwrap().text(), "content", "{version}");
@@ -216,7 +216,8 @@ async fn branches_that_are_renamed_or_moved_back_follow_the_origin() {
 async fn copies_of_what_the_origin_has_deleted_stay_unless_the_operator_wants_them_gone() {
     let upstream = Upstream::start().await;
     upstream.create("org/repo", &[("name", b"old")]).await;
-    let keeping = Cluster::start(1, QUICK, &["--git", &upstream.git_template()]).await;
+    let keeping =
+        Cluster::start(1, QUICK, &["--git", &upstream.git_template(), "--cache-rule", "* deleted=keep"]).await;
     let settings = QUICK.replace("interval = \"0s\"", "interval = \"1s\"");
     let settings = format!("drop_deleted = \"1s\"\n{settings}");
     let dropping = Cluster::start(2, &settings, &["--git", &upstream.git_template()]).await;

@@ -78,7 +78,7 @@ async fn an_emptied_data_folder_is_noticed_and_restored() {
     let files = ["lock", "admin.token", "admin.sock", "node/catalog"];
     eventually("the node's own files are back", async || files.iter().all(|name| node.data.join(name).exists())).await;
     node.ask(&["wait"]).await.unwrap();
-    Checkout::clone(node.http, "/org/repo", &[]).await.unwrap();
+    Checkout::clone(node.http, "/-/stale/org/repo", &[]).await.unwrap();
 
     cluster.nodes.iter_mut().for_each(Serve::kill9);
     let node = &mut cluster.nodes[0];

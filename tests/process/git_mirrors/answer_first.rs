@@ -219,7 +219,7 @@ async fn a_pending_fetch_of_an_earlier_listing_does_not_hide_a_deletion() {
     lab.at_origin(&["branch", "other", "main"]).await;
     assert!(ls_remote(&url(node), 2).await.unwrap().contains("refs/heads/other"));
     std::fs::remove_dir_all(lab.upstream.bare(REPO)).unwrap();
-    ls_remote(&url(node), 2).await.unwrap();
+    assert!(ls_remote(&url(node), 2).await.unwrap_err().contains("HTTP 404"));
     lab.until_mirrored().await;
     assert!(node.ask(&["keys", "--deleted"]).await.unwrap().contains(REPO));
 }

@@ -50,7 +50,7 @@ async fn a_denial_neither_deletes_nor_empties_a_mirror() {
         let error = node.ask(&["update", REPO, "--wait"]).await.unwrap_err();
         assert!(error.contains("credentials") && !error.contains("deleted"), "{status}: {error}");
         assert_eq!(listing(node, REPO).await.header("x-datad-validation"), "denied", "{status}");
-        assert_eq!(clone(node, &[]).await.read("file"), "first", "{status}");
+        assert_eq!(stale_clone(node).await.read("file"), "first", "{status}");
         let without_copy = listing(node, &format!("org/unknown{status}")).await;
         assert_eq!(without_copy.status, if status == 302 { 403 } else { 404 }, "{status}");
     }

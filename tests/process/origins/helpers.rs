@@ -137,7 +137,7 @@ async fn a_github_app_follows_renames_replaces_revoked_tokens_and_reads_public_r
     is_public.store(false, SeqCst);
     let error = node.ask(&["update", "other/public", "--wait"]).await.unwrap_err();
     assert!(error.contains("not installed"), "{error}");
-    Checkout::clone(node.http, "/org/gone", &[]).await.unwrap();
+    assert!(Checkout::clone(node.http, "/org/gone", &[]).await.is_err_and(|error| error.contains("HTTP 404")));
     eventually("the deletion is noticed", || async {
         node.ask(&["keys", "--deleted"]).await.unwrap().contains("org/gone")
     })

@@ -87,10 +87,7 @@ async fn a_removed_package_stays_removed_in_every_variant_until_it_returns() {
     assert!(kept.status == 200 && is_stale(&kept), "{kept:?}");
     let listed = cluster.nodes[2].ask(&["keys", "--deleted"]).await.unwrap();
     assert!(listed.contains("npm/bad") && listed.contains("kept/bad"), "{listed}");
-    eventually("doctor notes it", || async {
-        cluster.nodes[2].ask(&["doctor"]).await.is_ok_and(|text| text.contains("kept/bad"))
-    })
-    .await;
+    eventually("doctor notes it", || async { cluster.nodes[2].doctor().await.contains("kept/bad") }).await;
     origin.state().outage = Some(503);
     restart_without_first(&mut cluster).await;
     cluster.until_held("npm/bad/bad-1.0.0.tgz", 2).await;

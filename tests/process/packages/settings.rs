@@ -121,6 +121,6 @@ async fn stale_refuse_applies_to_a_web_server_and_a_directory() {
         }
         cluster.until_stored().await;
         origin.state().outage = Some(500);
-        let _ = std::fs::remove_file(folder.path().join("a"));
+        let _ = std::fs::remove_dir_all(folder.path());
     }
 }
