@@ -17,7 +17,7 @@ use crate::{
     key::Key,
     provider::{
         UpdateError,
-        deny::inherited::{self, Records},
+        deny::inherited::{self, InheritedKey, Records},
         tier::{HostKind, HttpOrigin, Marker, PollStep, poll_step},
     },
     runtime::{Shared, ports::registry::Which},
@@ -114,8 +114,8 @@ impl RulePoll {
     }
 
     async fn fetch(&self, stored: &Records) -> Result<(), PollError> {
-        let rules = match timeout(POLL_INTERVAL, self.origin.deny_rules()).await.map_err(|_| PollError::Timeout)? {
-            Ok(rules) => rules,
+        let shown = match timeout(POLL_INTERVAL, self.origin.deny_rules()).await.map_err(|_| PollError::Timeout)? {
+            Ok(shown) => shown,
             // A real origin has taken over the URL.
             Err(UpdateError::NotFound) if self.origin.kind() == Some(HostKind::Plain) => {
                 return write(&self.shared, stored, &Records::new()).await;
@@ -123,7 +123,15 @@ impl RulePoll {
             Err(UpdateError::NotFound) => return Err(PollError::NoList),
             Err(error) => return Err(error.into()),
         };
-        let mut wanted = inherited::records_for(&self.prefix, &self.prefixes, &rules);
+        let mut wanted = inherited::records_for(&self.prefix, &self.prefixes, &shown.rules);
+        // The loss of a right must not lift a rule.
+        for (key, reason) in stored {
+            let Some(pattern) = InheritedKey::parse(key).and_then(InheritedKey::pattern) else { continue };
+            let kind = self.shared.context.mount_of(&pattern).map_or("", |mount| mount.0.kind());
+            if !shown.would_show(&pattern, kind) {
+                wanted.entry(key.clone()).or_insert_with(|| reason.clone());
+            }
+        }
         wanted.retain(|_, reason| Intent::Deny { reason: reason.clone() }.is_valid());
         // Members that name different nodes of the upstream would keep replacing each other's marker.
         let kept = stored.get(&self.marker).filter(|_| !do_members_agree(&self.shared)).cloned();

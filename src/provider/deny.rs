@@ -2,7 +2,6 @@
 //!
 //! Rules ignore case, because forges, hubs and some registries do.
 
-#[cfg(feature = "gateway")]
 pub(crate) mod concern;
 mod filter;
 pub(crate) mod glob;

@@ -287,6 +287,8 @@ pub(crate) enum Report {
     Corrupt,
     /// The origin lacks it, and most other keys too.
     Vanished,
+    /// The origin has replaced it by something that may not be stored, so an outage would bring the copy back.
+    Superseded,
 }
 
 /// The node, as a mirror sees it.

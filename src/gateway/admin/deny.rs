@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::{Extension, extract::State as Shared, response::Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
     coverage,
@@ -15,7 +15,11 @@ use crate::{
     api,
     core::catalog::{DenyRule, Intent, is_pattern},
     gateway::{
-        auth::{origin::OriginAuthorizer, principal::Principal},
+        auth::{
+            origin::OriginAuthorizer,
+            principal::{ALL, Principal},
+            rules::Right,
+        },
         problem::Problem,
         state::State,
     },
@@ -32,6 +36,17 @@ pub(super) struct DenyParams {
     /// What clients are told, in at most 1,000 bytes.
     #[serde(default)]
     reason: String,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Entry {
+    Rule(api::DenyRule),
+    /// A lower tier that sees only some rules also gets the patterns that it may read. It keeps the rules beyond those.
+    Readable {
+        pattern: Key,
+        readable: bool,
+    },
 }
 
 pub(super) async fn list(
@@ -63,7 +78,14 @@ pub(super) async fn list(
             shown.push(rule);
         }
     }
-    Ok(json_response(api::documents::<_, api::DenyRule>(shown)))
+    let mut entries = Vec::from_iter(shown.into_iter().map(|rule| Entry::Rule(rule.into())));
+    if is_tier && origin.is_none() && !principal.may(Right::Monitor, ALL) {
+        if readable.is_empty() {
+            principal.authorize(Right::Read, ALL)?;
+        }
+        entries.extend(readable.into_iter().map(|pattern| Entry::Readable { pattern, readable: true }));
+    }
+    Ok(json_response(entries))
 }
 
 /// Returns a pattern for the files of a key that is a folder. A lower tier has each of them as a key.

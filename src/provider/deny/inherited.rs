@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::glob::after_prefix;
+use super::{concern::concerns, glob::after_prefix};
 use crate::key::{KEY_BYTES_MAX, Key};
 
 const NAMESPACE: &str = "%upstream/";
@@ -24,6 +24,22 @@ pub(crate) type Records = BTreeMap<Key, Arc<str>>;
 pub(crate) struct UpstreamRule {
     pub(crate) pattern: String,
     pub(crate) reason: String,
+}
+
+/// What an upstream tier has shown, in the keys of this cluster.
+#[derive(Debug, Default)]
+pub(crate) struct UpstreamRules {
+    pub(crate) rules: Vec<UpstreamRule>,
+    /// The patterns that this tier may read, if it is shown only the rules for those.
+    pub(crate) readable: Option<Vec<String>>,
+}
+
+impl UpstreamRules {
+    /// Returns whether the upstream would show a rule with this pattern, so that its absence means its removal. `kind` is that of its
+    /// mirror, or empty.
+    pub(crate) fn would_show(&self, pattern: &Key, kind: &str) -> bool {
+        self.readable.as_ref().is_none_or(|all| all.iter().any(|readable| concerns(pattern.as_str(), readable, kind)))
+    }
 }
 
 /// The parts of a key in the namespace.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
 
-use crate::provider::{UpdateError, deny::inherited::UpstreamRule};
+use crate::provider::{UpdateError, deny::inherited::UpstreamRules};
 
 /// What a host is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) trait HttpOrigin: Send + Sync {
     async fn probe(&self) -> Result<HostKind, UpdateError>;
 
     /// Fetches its deny rules. [`UpdateError::NotFound`] means that it has no such list.
-    async fn deny_rules(&self) -> Result<Vec<UpstreamRule>, UpdateError>;
+    async fn deny_rules(&self) -> Result<UpstreamRules, UpdateError>;
 }
 
 /// The origins by key prefix. A key belongs to the longest prefix, whose origin is `None` if it cannot be a tier.

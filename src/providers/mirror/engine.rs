@@ -34,7 +34,7 @@ use crate::{
     fs::Durable,
     key::{Key, KeyError},
     provider::{
-        Block, Body, Feature, Setting, UpdateError, content,
+        Block, Body, Feature, HEADER, QUERY, Setting, UpdateError, content,
         deny::{DenyList, Rule},
         expiry,
         header_names::{EARLIER, REVISED},
@@ -119,11 +119,22 @@ impl Engine {
     /// Returns a rule that denies `key` by its name.
     pub(super) fn denial<'r>(&self, rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
         let file = Block::parse(key).map(|block| block.version.file);
-        let name = self.name(file.as_ref().unwrap_or(key));
+        let file = file.as_ref().unwrap_or(key);
+        let name = self.name(file);
         // Shared content is reached only through its names.
         name.rule(&rules.concerning(name.owner))
             .or_else(|| name.rule_for_alias(rules))
+            .or_else(|| Self::denial_of_variant(rules, file))
             .filter(|_| content::id(key).is_none() && self.preset.handshake() != Some(name.package))
+    }
+
+    /// Returns a rule that names the query or the headers of `key`.
+    pub(super) fn denial_of_variant<'r>(rules: &'r DenyList, key: &Key) -> Option<&'r Rule> {
+        if base_name(key) == key.as_str() {
+            return None;
+        }
+        let names_variant = |rule: &&Rule| [QUERY, HEADER].iter().any(|mark| rule.pattern.as_str().contains(mark));
+        rules.concerning(key.as_str()).into_iter().filter(names_variant).find(|rule| rule.matches(key.as_str()))
     }
 
     pub(super) fn keeps_deleted(&self, key: &Key) -> bool {

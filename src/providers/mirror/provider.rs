@@ -26,7 +26,7 @@ use crate::{
     fs::{Durable, FileSystem, Os},
     key::{Key, KeyError},
     provider::{
-        Body, CachedResponse, Freshness, KeyOrigins, MissPolicy, Mount, Provider, ProviderError, RemovalPolicy,
+        Body, CachedResponse, Freshness, KeyOrigins, MissPolicy, Mount, Provider, ProviderError, RemovalPolicy, Report,
         RequestPlan, ServeError, StalePolicy, UpdateContext, UpdateError, Validation, content,
         deny::is_from_tier,
         empty,
@@ -146,12 +146,24 @@ impl Mirror {
             Err(UpdateError::Refused(reason)) if self.hides(key, &reason).await => {
                 return Box::pin(files.mark_removed(key, &site.fingerprint, Some(&reason), &context)).await;
             }
+            Err(UpdateError::NoStore) if files.has(key).await? => {
+                if let Some(cluster) = site.cluster() {
+                    cluster.report(key, Report::Superseded);
+                }
+                return Err(UpdateError::NoStore);
+            }
             result => result?,
         }
         let stored =
             || async { Some(files.serve(key, Request::new(empty())).await.ok()?.collect().await.ok()?.to_bytes()) };
         engine.link_in_background(engine.preset.links_of(site.resource(key).path, Box::pin(stored())).await);
         site.prefetch(engine.preset.companions(site, site.resource(key).path, Box::pin(stored())).await);
+        if matches!(engine.kind, MirrorKind::Npm | MirrorKind::Pypi)
+            && engine.is_mutable(key)
+            && context.changed() != Some(false)
+        {
+            site.check_other_variants(key);
+        }
         // The clients that wait for this index request its artifacts next.
         if let Some((after, cluster)) = artifacts().await.zip(site.cluster()) {
             replaced::replace(&*cluster, &after - &before).await;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use http::{HeaderMap, Request, StatusCode};
+use http::{HeaderMap, Method, Request, StatusCode};
 use percent_encoding::utf8_percent_encode;
 use quick_cache::sync::Cache;
 use sha2::{Digest, Sha256};
@@ -20,12 +20,15 @@ use super::{
     escape::{IN_PATH, to_url},
     history::Substitute,
     resource::Resource,
-    rules::CacheRule,
+    rules::{CacheRule, Lifetime},
 };
 use crate::{
     fs::Durable,
     key::{Key, KeyError},
-    provider::{Answer, Body, Cluster, Report, Setting, StalePolicy, empty, expiry::ANY_AGE, header_names::MAX_AGE},
+    provider::{
+        Answer, Block, Body, Cluster, HEADER, Report, Setting, StalePolicy, empty, expiry::ANY_AGE,
+        header_names::MAX_AGE,
+    },
     providers::origin::{client::OriginHttp, identity, tokens::TokenClient},
 };
 
@@ -159,6 +162,26 @@ impl Site {
                 }
             }));
         }
+    }
+
+    /// Checks the held variants of an index that has just changed, in the background. Otherwise an outage could give their clients a
+    /// release whose withdrawal the cluster has seen.
+    pub(super) fn check_other_variants(&self, changed: &Key) {
+        /// The variant that has caused the change of this one needs no further check.
+        const JUST_CHECKED: Lifetime = Lifetime::Fixed(Duration::from_secs(1));
+        let Some(cluster) = self.cluster() else { return };
+        let changed = changed.clone();
+        cluster.clone().spawn(Box::pin(async move {
+            let index = base_name(&changed);
+            let mut variants = cluster.held_keys(&[index, HEADER].concat()).await;
+            variants.extend(Key::new(index).ok().filter(|key| cluster.is_held(key)));
+            for key in variants.iter().filter(|key| **key != changed && Block::parse(key).is_none()) {
+                let mut request = request_for(key);
+                *request.method_mut() = Method::HEAD;
+                request.extensions_mut().insert(JUST_CHECKED);
+                let _ = cluster.request(key, request).await;
+            }
+        }));
     }
 
     pub(super) fn now(&self) -> SystemTime {

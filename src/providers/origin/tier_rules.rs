@@ -20,7 +20,10 @@ use super::{
 };
 use crate::provider::{
     STALE_PREFIX, UpdateError,
-    deny::{glob::after_prefix, inherited::UpstreamRule},
+    deny::{
+        glob::after_prefix,
+        inherited::{UpstreamRule, UpstreamRules},
+    },
     tier::{HostKind, HttpOrigin, Progress, is_marked},
 };
 
@@ -62,6 +65,9 @@ struct ListedRule {
     pattern: String,
     #[serde(default)]
     reason: String,
+    /// Marks a pattern that is no rule, but one that this tier may read.
+    #[serde(default)]
+    readable: bool,
 }
 
 #[derive(Deserialize)]
@@ -104,7 +110,7 @@ impl HttpOrigin for TierOrigin {
         }
     }
 
-    async fn deny_rules(&self) -> Result<Vec<UpstreamRule>, UpdateError> {
+    async fn deny_rules(&self) -> Result<UpstreamRules, UpdateError> {
         // The prefix is no part of the upstream's keys.
         let path = self.http.origin.path().replacen(&format!("{STALE_PREFIX}/"), "/", 1);
         let mut refusal = UpdateError::NotFound;
@@ -142,25 +148,25 @@ impl TierOrigin {
             .map_err(|_| UpdateError::Unusable(format!("{} sent no valid /-/{name}", host(&url))))
     }
 
-    async fn translate(
-        &self,
-        root: &str,
-        below: &str,
-        listed: Vec<ListedRule>,
-    ) -> Result<Vec<UpstreamRule>, UpdateError> {
+    async fn translate(&self, root: &str, below: &str, listed: Vec<ListedRule>) -> Result<UpstreamRules, UpdateError> {
         let mut registries = Vec::new();
         if self.layout == KeyLayout::Registry && default_registry_path(below).is_some() && !listed.is_empty() {
             let mirrors: Vec<ListedMirror> = self.list(root, "mirrors").await?;
             registries.extend(mirrors.into_iter().filter(|mirror| mirror.kind == "oci").map(|mirror| mirror.name));
         }
         let mappings = mappings(self.layout, below, &registries);
-        let mut rules = Vec::new();
-        for ListedRule { pattern, reason } in listed {
+        let readable = listed.iter().any(|listed| listed.readable).then(Vec::new);
+        let mut shown = UpstreamRules { rules: Vec::new(), readable };
+        for ListedRule { pattern, reason, readable } in listed {
             for here in mappings.iter().flat_map(|mapping| mapping.apply(&pattern)) {
-                rules.push(UpstreamRule { pattern: format!("{}{here}", self.prefix), reason: reason.clone() });
+                let pattern = format!("{}{here}", self.prefix);
+                match &mut shown.readable {
+                    Some(patterns) if readable => patterns.push(pattern),
+                    _ => shown.rules.push(UpstreamRule { pattern, reason: reason.clone() }),
+                }
             }
         }
-        Ok(rules)
+        Ok(shown)
     }
 }
 

@@ -203,6 +203,18 @@ async fn a_lower_tier_stores_the_rules_for_what_it_may_read() {
     assert!(node.ask(&["deny", "--remove", "js/demo@1.0.0"]).await.unwrap_err().contains("remove it there"));
     node.ask(&["deny", "js/own"]).await.unwrap();
 
+    // The loss of a right lifts no rule, while a rule that is removed within the other rights goes.
+    file("rules", "lower read npm/demo");
+    upper.nodes[0].signal(rustix::process::Signal::HUP);
+    upper.nodes[0].ask(&["deny", "--remove", "npm/demo@0.9.0"]).await.unwrap();
+    let authorization = [("authorization", "Bearer secret")];
+    let is_hidden =
+        async || !request(upper.nodes[0].http, "GET", "/-/deny", &authorization).await.text().contains("org/r*");
+    eventually("the right is gone", is_hidden).await;
+    node.kill9();
+    node.restart().await;
+    eventually("the rule goes", async || !lists(node.http, "js/demo@0.9.0").await).await;
+
     upper.nodes[0].kill9();
     node.kill9();
     node.restart().await;

@@ -126,6 +126,40 @@ async fn an_old_date_of_modification_does_not_extend_the_lifetime() {
 }
 
 #[tokio::test]
+async fn an_outage_brings_back_no_copy_that_a_no_store_response_has_replaced() {
+    let stage = Arc::new(Mutex::new("old"));
+    let current = stage.clone();
+    let origin = Mock::start(None, move |_| {
+        Some(match *current.lock().unwrap() {
+            "old" => response(200, &[], "old"),
+            "new" => response(200, &[("cache-control", "no-store")], "new"),
+            _ => response(503, &[], ""),
+        })
+    })
+    .await;
+    let cluster = Cluster::start(2, CONFIG, &["--files", &origin.url]).await;
+    assert_text(&cluster, "/file", "old").await;
+    cluster.until_held("file", 2).await;
+    *stage.lock().unwrap() = "new";
+    assert_eq!(reload(cluster.nodes[0].http, "/file").await.text(), "new");
+    cluster.until_held("file", 0).await;
+    *stage.lock().unwrap() = "down";
+    assert_status(&cluster, "/file", 502).await;
+}
+
+#[tokio::test]
+async fn a_deny_rule_can_name_a_query() {
+    let origin = Mock::start(None, |_| Some(response(200, &[], "content"))).await;
+    let cluster = Cluster::start(1, CONFIG, &["--files", &origin.url]).await;
+    assert_status(&cluster, "/file?v=2", 200).await;
+    cluster.until_stored().await;
+    cluster.nodes[0].ask(&["deny", "file/%3Fv=2"]).await.unwrap();
+    for (path, status) in [("/file?v=2", 403), ("/file?v=1", 200), ("/file", 200)] {
+        assert_status(&cluster, path, status).await;
+    }
+}
+
+#[tokio::test]
 async fn a_removal_reaches_a_holder_that_was_down_and_survives_a_restart_in_an_outage() {
     let upstream = files_at(&["gone", "kept/gone", "there"]).await;
     let gate = Gate::start(&upstream).await;

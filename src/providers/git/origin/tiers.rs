@@ -8,7 +8,7 @@ use super::{client::OriginClient, template::Remote};
 use crate::{
     provider::{
         KeyOrigins, UpdateError, async_trait,
-        deny::inherited::UpstreamRule,
+        deny::inherited::UpstreamRules,
         tier::{HostKind, HttpOrigin},
     },
     providers::origin::{
@@ -60,7 +60,7 @@ impl HttpOrigin for GitTier {
         self.origin(&self.remote).probe().await
     }
 
-    async fn deny_rules(&self) -> Result<Vec<UpstreamRule>, UpdateError> {
+    async fn deny_rules(&self) -> Result<UpstreamRules, UpdateError> {
         let mut remote = self.remote.clone();
         self.client.authenticate(&mut remote, &self.base).await?;
         let rules = self.origin(&remote).deny_rules().await;

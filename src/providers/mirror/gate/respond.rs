@@ -72,7 +72,8 @@ impl Gate {
 
     /// Returns whether an artifact can be served without a look at its index.
     pub(in crate::providers::mirror) fn is_clear(&self, rules: &DenyList, key: &Key) -> bool {
-        (rules.is_empty() || self.engine.name(key).rule_for_alias(rules).is_none())
+        (rules.is_empty()
+            || self.engine.name(key).rule_for_alias(rules).or_else(|| Engine::denial_of_variant(rules, key)).is_none())
             && self
                 .policy(rules, key)
                 .is_none_or(|policy| policy.name.rule(&policy.denied).is_none() && !self.needs_index(&policy, key))

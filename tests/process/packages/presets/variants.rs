@@ -57,6 +57,24 @@ async fn variants_stand_in_for_each_other_in_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_that_one_variant_has_shown_is_not_undone_by_another_in_an_outage() {
+    for (first, second) in [(ABBREVIATED, &[][..]), (&[], ABBREVIATED)] {
+        let origin = Registry::start().await;
+        origin.publish("a", "1.0.0", "code");
+        let cluster = Nodes::start(1, &origin.router, "npm=URL").await;
+        let node = &cluster.nodes[0];
+        request(node, "GET", "/npm/a", first).await;
+        tokio::time::sleep(Duration::from_secs(70)).await;
+        origin.publish("a", "2.0.0", "code");
+        assert!(request(node, "GET", "/npm/a", second).await.text().contains("2.0.0"));
+        tokio::time::sleep(Duration::from_secs(70)).await;
+        origin.state().outage = Some(503);
+        let answer = request(node, "GET", "/npm/a", first).await;
+        assert!(is_stale(&answer) && answer.text().contains("2.0.0"), "{answer:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_index_is_updated_after_its_client_has_left() {
     let origin = Registry::start().await;
     origin.publish("a", "1.0.0", "code");
