@@ -253,7 +253,7 @@ pub use self::core::{
 };
 pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext, Written};
 pub use app::durable_actors::{self, Durable, DurableError};
-pub use app::key_actors::{Activation, ActorContext, KeyActor, KeyActorHandle};
+pub use app::key_actors::{Activation, ActorContext, IdType, KeyActor, KeyActorHandle};
 pub use app::methods::{self, CallError};
 pub use client::transport::{KeyTransport, PathError, PathTransport};
 pub use client::{Client, MessageError, Nodes, Replied, WatchEvent};

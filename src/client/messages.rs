@@ -196,7 +196,7 @@ impl Client {
 
     /// Waits until the state of the calling actor is saved, if this is the client of a durable one.
     pub(crate) async fn pass_barrier(&self) -> Result<(), MessageError> {
-        self.barrier.pass().await.map_err(|error| MessageError::NotSent(error.to_string()))
+        self.barrier().pass().await.map_err(|error| MessageError::NotSent(error.to_string()))
     }
 
     fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {

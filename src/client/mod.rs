@@ -6,6 +6,7 @@
 mod anonymized;
 mod barrier;
 mod deny;
+mod handler_run;
 mod listed;
 #[cfg(feature = "metrics")]
 mod measured;
@@ -21,10 +22,13 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 
-pub(crate) use self::barrier::{Barrier, Opener};
 pub use self::listed::{Condition, KeyEntry};
 #[cfg(feature = "metrics")]
 pub(crate) use self::measured::Measured;
+pub(crate) use self::{
+    barrier::{Barrier, Opener},
+    handler_run::HandlerRun,
+};
 pub use self::{
     messages::{MessageError, Replied},
     reports::{
@@ -76,8 +80,8 @@ pub struct Client {
     /// The observer node behind this client, if it joined on its own.
     observer: Option<Arc<Box<dyn Observer>>>,
     key_of: Option<KeyOf>,
-    /// What its calls to actors and providers wait for.
-    barrier: Barrier,
+    /// Set in the client of a durable actor's context. Its calls to actors and providers wait for the barrier of that.
+    run: Option<Arc<HandlerRun>>,
 }
 
 /// The node behind a client that joined on its own.
@@ -90,15 +94,20 @@ pub(crate) trait Observer: Send + Sync {
 /// # This handle
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, observer: None, key_of: None, barrier: Barrier::default() }
+        Self { shared, observer: None, key_of: None, run: None }
     }
 
-    pub(crate) fn behind(self, barrier: Barrier) -> Self {
-        Self { barrier, ..self }
+    pub(crate) fn within(self, run: Arc<HandlerRun>) -> Self {
+        Self { run: Some(run), ..self }
     }
 
-    pub(crate) fn barrier(&self) -> &Barrier {
-        &self.barrier
+    fn barrier(&self) -> Barrier {
+        self.run.as_ref().map(|run| run.barrier.clone()).unwrap_or_default()
+    }
+
+    /// Returns the run on whose behalf this client is used, if any.
+    pub(crate) fn handler_run(&self) -> Option<Arc<HandlerRun>> {
+        HandlerRun::current().or_else(|| self.run.clone())
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -576,13 +585,13 @@ impl Client {
     /// Returns a transport for requests about `key`.
     #[must_use]
     pub fn transport_for_key(&self, key: Key) -> KeyTransport {
-        KeyTransport::new(self.shared.clone(), key, self.barrier.clone())
+        KeyTransport::new(self.shared.clone(), key, self.barrier())
     }
 
     /// Returns a transport that derives the key from each request's path.
     #[must_use]
     pub fn transport(&self) -> PathTransport {
-        PathTransport::new(self.shared.clone(), self.key_of.clone(), self.barrier.clone())
+        PathTransport::new(self.shared.clone(), self.key_of.clone(), self.barrier())
     }
 }
 

@@ -211,15 +211,16 @@ impl Client {
         self.shared.lookup.policy.pinned_keys().iter().filter(lacks).count()
     }
 
-    /// Returns whether this node should get clients: it has become [ready](crate::Node::ready), and is neither draining nor
-    /// stopping. Use it for the readiness probe of your application.
+    /// Returns whether this node should get clients: it has become [ready](crate::Node::ready), is neither draining nor
+    /// stopping, and may use the stores of its durable types. Use it for the readiness probe of your application.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let stays = matches!(self.own_state(), Some(MemberState::Joining | MemberState::Serving));
-        stays && self.shared.context.is_running() && *self.shared.lifecycle.ready.borrow()
+        let has_stores = self.shared.context.services.store_obstacles.borrow().is_empty();
+        stays && has_stores && self.shared.context.is_running() && *self.shared.lifecycle.ready.borrow()
     }
 
-    /// Describes what this node waits for. Returns `None` once it has been ready.
+    /// Describes what this node waits for. Returns `None` if that is nothing.
     pub(crate) async fn waits_to_be_ready(&self) -> Option<String> {
         let missing: Vec<String> = readiness::waits_for(&self.shared).await.into_iter().map(|(_, text)| text).collect();
         (!missing.is_empty()).then(|| missing.join("; and for "))

@@ -231,6 +231,11 @@ impl Net {
         self.proof.load().shown.chain()
     }
 
+    /// Returns the public key of each authority that this node accepts. Each cluster key stands for one.
+    pub(crate) fn authority_keys(&self) -> Vec<Vec<u8>> {
+        self.proof.load().shown.authority_keys()
+    }
+
     /// Returns whether this node's current cluster key or authority covers `chain`.
     pub(crate) fn trusts(&self, chain: &[Vec<u8>], unix_ms: u64) -> bool {
         self.proof.load().shown.trusts(chain, unix_ms)

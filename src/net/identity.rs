@@ -78,6 +78,10 @@ impl ShownCertificate {
         self.chain.iter().map(|certificate| certificate.to_vec()).collect()
     }
 
+    pub(super) fn authority_keys(&self) -> Vec<Vec<u8>> {
+        self.as_server.roots.roots.iter().map(|root| root.subject_public_key_info.to_vec()).collect()
+    }
+
     /// Returns false if another node's `chain` is from an unknown cluster key or authority.
     pub(super) fn trusts(&self, chain: &[Vec<u8>], unix_ms: u64) -> bool {
         use CertificateError::{BadSignature, UnknownIssuer};

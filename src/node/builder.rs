@@ -14,14 +14,14 @@ use crate::{
         inspect,
         key_actors::{ActorType, KeyActor},
         methods::{self, InMemory},
-        services::{Home, Service, calls::Link, deadlock::Waits},
+        services::{Home, Service, StoreSettings, calls::Link, deadlock::Waits},
     },
     client::Client,
     config::{ConfigError, LastCopies, NodeConfig},
     core::membership::Services,
     core::router::Wait,
     key::NodeName,
-    net::identity::Credentials,
+    net::identity::{ClusterKey, Credentials},
     provider::{Handlers, Provider, is_name},
     wiring::{Coordination, Plan, StartError},
     world::{Machine, World},
@@ -38,7 +38,7 @@ pub struct NodeBuilder {
     services: Vec<Box<dyn Service>>,
     resources: http::Extensions,
     handoff_timeout: Duration,
-    has_shared_stores: bool,
+    stores: StoreSettings,
     grace_period: Duration,
     is_hosting: bool,
     clients: LazyClients,
@@ -63,7 +63,7 @@ impl NodeBuilder {
             resources: http::Extensions::new(),
             clients: LazyClients::default(),
             handoff_timeout: Node::HANDOFF_TIMEOUT,
-            has_shared_stores: false,
+            stores: StoreSettings::default(),
             grace_period: Node::GRACE_PERIOD,
             is_hosting: true,
             world: None,
@@ -101,6 +101,13 @@ impl NodeBuilder {
     #[must_use]
     pub fn credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = Some(credentials);
+        self.stores.has_key = true;
+        self
+    }
+
+    /// Sets credentials that nobody else has. For a store, all such nodes are one cluster.
+    pub(super) fn without_key(mut self) -> Self {
+        self.credentials = Some(Credentials::ClusterKey(ClusterKey::generate()));
         self
     }
 
@@ -186,11 +193,20 @@ impl NodeBuilder {
         self
     }
 
-    /// Declares that other clusters host this node's durable types on the same stores on purpose. `doctor` then reports them as a
-    /// note instead of a warning. Default false.
+    /// Lets this node host its durable types beside other clusters that use the same stores. Each cluster then handles some of the
+    /// others' messages and timers. By default, only the one that a store has known for longest hosts.
     #[must_use]
     pub fn shared_stores(mut self, is_intended: bool) -> Self {
-        self.has_shared_stores = is_intended;
+        self.stores.are_shared = is_intended;
+        self
+    }
+
+    /// Declares a planned move away from the store with this identity, which the log and `doctor` of a node with another store name in
+    /// hexadecimal. This node is then ready beside the hosts of that store, and takes over when they have all left. Repeat it for each
+    /// store.
+    #[must_use]
+    pub fn replaces_store(mut self, identity: u64) -> Self {
+        self.stores.replaced.insert(identity);
         self
     }
 
@@ -280,7 +296,9 @@ impl NodeBuilder {
     /// Checks and collects the names of the actor types and caches.
     fn services(&self) -> Result<Services, ConfigError> {
         let mut services = Services { defers_hosting: !self.is_hosting, ..Services::default() };
-        for id in self.services.iter().map(|service| service.id()) {
+        for service in &self.services {
+            service.check()?;
+            let id = service.id();
             let invalid = |range| ConfigError { field: "name", value: id.name.clone(), range };
             if !id.name.split_once('/').is_some_and(|(_, name)| is_name(name.as_bytes())) {
                 return Err(invalid("letters, digits, `.`, `-` and `_`"));
@@ -352,7 +370,7 @@ impl NodeBuilder {
             supervisor,
             waits,
             handoff_timeout: self.handoff_timeout,
-            has_shared_stores: self.has_shared_stores,
+            stores: self.stores,
             grace_period: self.grace_period,
             resources: Arc::new(self.resources),
         };

@@ -42,20 +42,26 @@ impl Env<'_> {
     fn builder(&self) -> Result<NodeBuilder, EnvError> {
         let mut config = self.config()?;
         let listen = self.read("DATAD_LISTEN", str::parse)?;
-        let (key, default_address) = match self.key()? {
-            Some(key) if config.advertise.is_some_and(|it| it.is_ipv6()) => {
-                (key, SocketAddr::from(([0_u16; 8], DEFAULT_PORT)))
-            }
-            Some(key) => (key, SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT))),
+        let key = self.key()?;
+        let default_address = match key {
+            Some(_) if config.advertise.is_some_and(|it| it.is_ipv6()) => SocketAddr::from(([0_u16; 8], DEFAULT_PORT)),
+            Some(_) => SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT)),
             None if config.seeds.is_empty() && listen.or(config.advertise).is_none() => {
                 tracing::warn!("DATAD_CLUSTER_KEY and DATAD_SEED are not set, so this node runs alone");
-                (ClusterKey::generate(), SocketAddr::from(([127, 0, 0, 1], 0)))
+                SocketAddr::from(([127, 0, 0, 1], 0))
             }
             None => return Err(invalid("DATAD_CLUSTER_KEY", "not set; give all nodes the same 64 hexadecimal digits")),
         };
         config.listen = listen.unwrap_or(default_address);
         config.dual_stack = listen.is_none();
-        let builder = Node::builder(self.name()?).config(config).credentials(Credentials::ClusterKey(key));
+        let builder = Node::builder(self.name()?).config(config);
+        let builder = match key {
+            Some(key) => builder.credentials(Credentials::ClusterKey(key)),
+            None => builder.without_key(),
+        };
+        let identities = |text: &str| text.split(',').map(|hex| u64::from_str_radix(hex.trim(), 16)).collect();
+        let replaced: Vec<u64> = self.read("DATAD_REPLACES_STORE", identities)?.unwrap_or_default();
+        let builder = replaced.into_iter().fold(builder, NodeBuilder::replaces_store);
         let builder = builder.shared_stores(self.read("DATAD_SHARED_STORES", str::parse)?.unwrap_or(false));
         Ok(self.raw("DATAD_DATA").into_iter().fold(builder, NodeBuilder::data_folder))
     }

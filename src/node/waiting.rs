@@ -1,6 +1,6 @@
 //! Waits for a node to start serving and to join its cluster.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
@@ -76,14 +76,20 @@ impl Node {
     /// Waits until this node is ready for clients, as `/-/readyz` reports it: it has [joined](Self::joined), and has the
     /// pins and deny rules of the members that it can reach. A node that has been a member with its data folder is also
     /// ready alone after 10 s (with the profile `lan`), unless `expect_members` is set. So is a
-    /// [disposable](Member::is_disposable) node whose seeds have led only to itself for 35 s. Cancel safe.
+    /// [disposable](Member::is_disposable) node whose seeds have led only to itself for 35 s. A node with durable actors
+    /// also has to be allowed to use their stores. Cancel safe.
     ///
     /// # Errors
     /// The node failed. Shut it down or drop it.
     pub async fn ready(&self) -> Result<(), StartError> {
         let mut ready = self.running.shared.lifecycle.ready.subscribe();
+        let mut obstacles = self.running.shared.context.services.store_obstacles.subscribe();
+        let is_ready = async {
+            let _ = ready.wait_for(|ready| *ready).await;
+            let _ = obstacles.wait_for(BTreeMap::is_empty).await;
+        };
         tokio::select! {
-            _ = ready.wait_for(|ready| *ready) => Ok(()),
+            () = is_ready => Ok(()),
             reason = self.failed() => Err(StartError::Actor(reason.to_string())),
         }
     }

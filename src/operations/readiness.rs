@@ -18,11 +18,13 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// Returns what the node still waits for. If that is nothing, the node is ready from now on.
+/// Returns what the node still waits for. If that is nothing, only its stores can make it unready again.
 pub(crate) async fn waits_for(shared: &Shared) -> Vec<Explained> {
     let Shared { context, lifecycle, peers, .. } = shared;
+    let stores = context.services.store_obstacles.borrow().clone();
+    let stores = stores.into_values().map(|text| (Obstacle::Other, text));
     if *lifecycle.ready.borrow() {
-        return Vec::new();
+        return stores.collect();
     }
     let is_caught_up = shared.ports.registry.summarize().await.is_ok_and(|summary| summary.caught_up);
     let view = shared.lookup.view.load();
@@ -46,7 +48,8 @@ pub(crate) async fn waits_for(shared: &Shared) -> Vec<Explained> {
         is_caught_up,
         has_seeds: !lifecycle.seeds.load().is_empty() && !lifecycle.is_sole_replica.load(Ordering::Acquire),
     };
-    let missing = startup.waits_for();
+    let mut missing = startup.waits_for();
+    missing.extend(stores);
     if missing.is_empty() && !lifecycle.ready.send_replace(true) {
         tracing::info!(members = view.alive().count(), "ready for clients");
     }

@@ -113,7 +113,9 @@ impl Store for Faulty {
 
 /// Starts a cluster of one node. Two of them on one store are the sides of a partition.
 pub(crate) async fn host<D: Durable>(store: impl Store + Clone) -> Cluster {
-    Cluster::with_config(1, patient(), move |_, node| node.durable::<D>(store.clone())).await.unwrap()
+    Cluster::with_config(1, patient(), move |_, node| node.durable::<D>(store.clone()).shared_stores(true))
+        .await
+        .unwrap()
 }
 
 async fn ask(cluster: &Cluster, request: Request) -> Result<Vec<u64>, DurableError> {

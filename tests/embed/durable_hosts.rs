@@ -1,8 +1,11 @@
 //! Which node hosts a durable actor, what it keeps in memory, and what it refuses to acknowledge.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
 use datad_gossip::{
@@ -148,6 +151,55 @@ async fn new_nodes_with_another_store_do_not_host() {
     assert_eq!(hosts(&cluster.client(2)).await, [Some(0)]);
     assert_eq!(first.durable::<Counter>(&100).ask(0).await, Ok((2, Some(0))));
     eventually("doctor knows", || has_finding(&first, "store_differs")).await;
+    assert!(first.is_ready() && !cluster.client(1).is_ready());
+}
+
+#[tokio::test]
+async fn a_rejected_store_takes_over_only_by_the_setting_that_names_the_old_one() {
+    let [old, new] = [(); 2].map(|()| MemoryStore::default());
+    let replaced = Arc::new(Mutex::new(None));
+    let setting = replaced.clone();
+    let setup = move |number: usize, node: datad_gossip::NodeBuilder| {
+        let node = node.durable::<Counter>(if number == 0 { old.clone() } else { new.clone() });
+        setting.lock().unwrap().iter().copied().fold(node, datad_gossip::NodeBuilder::replaces_store)
+    };
+    let mut cluster = Cluster::start(1, setup).await.unwrap();
+    cluster.client(0).durable::<Counter>(&1).ask(100).await.unwrap();
+    cluster.add().await.unwrap();
+    cluster.stop(0).await;
+    cluster.add().await.unwrap();
+    cluster.stop(1).await;
+    let read = tokio::time::timeout(Duration::from_secs(1), cluster.client(2).durable::<Counter>(&1).ask(0)).await;
+    assert!(read.is_err() && !cluster.client(2).is_ready(), "{read:?}");
+    cluster.restart(0).await.unwrap();
+    assert_eq!(cluster.client(2).durable::<Counter>(&1).ask(0).await, Ok((100, None)));
+
+    let findings = cluster.client(0).check().await;
+    let message = &findings.iter().find(|finding| finding.kind == "store_differs").unwrap().message;
+    *replaced.lock().unwrap() = u64::from_str_radix(message.rsplit(' ').next().unwrap(), 16).ok();
+    cluster.restart(2).await.unwrap();
+    cluster.node(2).ready().await.unwrap();
+    assert_eq!(cluster.client(2).durable::<Counter>(&1).ask(0).await, Ok((100, None)));
+    cluster.stop(0).await;
+    assert_eq!(cluster.client(2).durable::<Counter>(&1).ask(0).await, Ok((0, None)));
+}
+
+#[tokio::test]
+async fn a_switch_behind_the_common_address_blocks_no_rollout_but_a_store_that_has_never_worked_does() {
+    let database = MemoryStore::default();
+    let connections = [(); 3].map(|()| Connection::to(&database));
+    let mut cluster = cluster(2, &connections).await;
+    assert_eq!(hosts(&cluster.client(0)).await, [Some(0), Some(1)]);
+    let restored = MemoryStore::default();
+    connections.iter().for_each(|connection| *connection.database.lock().unwrap() = restored.clone());
+    connections[2].is_down.store(true, SeqCst);
+    cluster.add().await.unwrap();
+    let client = cluster.client(0);
+    eventually("doctor knows", || has_finding(&client, "store_failing")).await;
+    assert!(!cluster.client(2).is_ready());
+    connections[2].is_down.store(false, SeqCst);
+    eventually("all are ready", || async { cluster.clients().iter().all(Client::is_ready) }).await;
+    eventually("all host", || async { hosts(&client).await == [Some(0), Some(1), Some(2)] }).await;
 }
 
 #[tokio::test]
@@ -200,7 +252,7 @@ async fn a_rolling_restart_fails_no_call_and_starts_no_idle_actor() {
     let count = async |id| {
         for expected in 1.. {
             assert_eq!(observer.durable::<Counter>(&id).ask(1).await.map(|(count, _)| count), Ok(expected));
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     let roll = async {

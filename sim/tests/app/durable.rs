@@ -44,7 +44,7 @@ impl Durable for Account {
             Request::Pay(to) => {
                 self.0 -= 1;
                 sleep(Duration::from_millis(300)).await;
-                context.client().durable::<Self>(&to).ask(Request::Add(1)).await?;
+                context.client().durable::<Self>(&to).ask_repeatable(Request::Add(1)).await?;
             }
             Request::Send(request) => context.send::<Self>(&0, *request)?,
             Request::Fail(time) => {
@@ -52,7 +52,7 @@ impl Durable for Account {
                 anyhow::bail!("it has failed");
             }
             Request::Copy(to) => {
-                context.client().durable::<Self>(&to).ask(Request::Add(self.0)).await?;
+                context.client().durable::<Self>(&to).ask_repeatable(Request::Add(self.0)).await?;
             }
         }
         Ok(self.0)

@@ -18,7 +18,12 @@ use super::{
     service::{Definition, Registration},
     settings::{Loaders, Settings},
 };
-use crate::{app::services::Service, client::Client, core::services::CacheUsage, runtime::Shared};
+use crate::{
+    app::services::Service,
+    client::{Client, HandlerRun},
+    core::services::CacheUsage,
+    runtime::Shared,
+};
 
 #[derive(Clone)]
 pub(super) struct UntypedCache {
@@ -48,7 +53,7 @@ impl UntypedCache {
     /// Reads an encoded key that was no hit.
     pub(super) fn get(&self, id: &KeyId, key: Bytes) -> BoxFuture<'_, Result<Option<Value>, CacheError>> {
         let get = self.request(id, key);
-        async move { self.with_local(Arc::clone)?.get(get).await }.boxed()
+        async move { self.with_local(Arc::clone)?.get(get).await.inspect_err(note_failure) }.boxed()
     }
 
     pub(super) fn get_many<'a>(
@@ -73,7 +78,7 @@ impl UntypedCache {
             }
             for (places, misses) in places.chunks(KEYS_MAX).zip(misses.chunks(KEYS_MAX)) {
                 for (place, value) in places.iter().zip(Box::pin(local.get_many(misses)).await) {
-                    values[*place] = value?;
+                    values[*place] = value.inspect_err(note_failure)?;
                 }
             }
             Ok(values)
@@ -95,7 +100,7 @@ impl UntypedCache {
     }
 
     pub(super) fn invalidate(&self, ids: Vec<Bytes>) -> BoxFuture<'_, Result<(), CacheError>> {
-        async move { self.with_local(Arc::clone)?.invalidate(ids).await }.boxed()
+        async move { self.with_local(Arc::clone)?.invalidate(ids).await.inspect_err(note_failure) }.boxed()
     }
 
     /// Returns the future of a write and its invalidation, unless no node could invalidate.
@@ -149,5 +154,12 @@ impl UntypedCache {
         };
         let found = self.definition.nodes.load().iter().find(is_chosen).map(read);
         found.ok_or_else(|| CacheError::NotRunning(self.definition.settings.name.clone()))
+    }
+}
+
+/// Keeps a durable handler that passes `error` on from recording it for an idempotency key.
+fn note_failure(error: &CacheError) {
+    if let Some(run) = HandlerRun::current() {
+        run.note_temporary(error);
     }
 }

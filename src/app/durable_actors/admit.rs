@@ -38,6 +38,7 @@ pub(super) enum Refusal {
 struct Arrival {
     terms: Option<Terms>,
     idempotency_key: Option<String>,
+    is_read: bool,
     request: Payload,
     /// A field of the request that this node's type lacks.
     dropped: Option<String>,
@@ -48,10 +49,11 @@ impl Host {
     /// Answers a message. `dropped` is a field of its request that this node's type lacks.
     pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order, dropped: Option<String>) -> Outcomes {
         let mut idempotency_key = None;
+        let is_read = matches!(order, Order::Read(..));
         let (request, terms, confirms) = match order {
             Order::Ask(request) => (request, None, false),
             Order::Deliver(request) => (request, None, true),
-            Order::Call(terms, request) => (request, Some(terms), terms.confirms),
+            Order::Call(terms, request) | Order::Read(terms, request) => (request, Some(terms), terms.confirms),
             Order::Once(terms, key, request) => {
                 idempotency_key = Some(key);
                 (request, Some(terms), terms.confirms)
@@ -64,7 +66,7 @@ impl Host {
         let own_key = key.clone();
         let mut call = self.meter.begin_call(key.clone());
         let span = spans::handle(self.name(), &key, &self.shared().context.name);
-        let arrival = Arrival { terms, idempotency_key, request, dropped, span: span.clone() };
+        let arrival = Arrival { terms, idempotency_key, is_read, request, dropped, span: span.clone() };
         let admission = async move {
             match self.admit(&own_key, arrival, &mut call).await {
                 Ok((handled, response)) => {
@@ -90,10 +92,10 @@ impl Host {
         arrival: Arrival,
         call: &mut MeteredCall,
     ) -> Result<(oneshot::Receiver<()>, oneshot::Receiver<Response>), Refusal> {
-        let Arrival { terms, idempotency_key, request, dropped, span } = arrival;
-        if !self.monitor.is_identified() {
+        let Arrival { terms, idempotency_key, is_read, request, dropped, span } = arrival;
+        if !self.monitor.is_settled() {
             self.check_fitness()?;
-            self.monitor.identify().boxed().await.map_err(Refusal::Unfit)?;
+            self.monitor.settle().boxed().await.map_err(Refusal::Unfit)?;
         }
         self.check_fitness()?;
         let instance = self.enter(key).ok_or(Refusal::Elsewhere)?;
@@ -102,7 +104,7 @@ impl Host {
             self.check_version(field, terms)?;
         }
         let (turn, cause) = match idempotency_key {
-            None => (self.prepare(&instance).await?, Cause::Call),
+            None => (self.prepare(&instance).await?, if is_read { Cause::Read } else { Cause::Call }),
             Some(key) => {
                 let request = self.behavior.encode_request(&request);
                 let request = request.map_err(|error| Refusal::NotApplied(format!("the request {error}")))?;

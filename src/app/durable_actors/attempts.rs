@@ -85,7 +85,7 @@ impl Host {
         if self.group().all_hosts().all(|host| host.name != self.shared().context.name) {
             return Ok(());
         }
-        while !self.monitor.is_identified() {
+        while !self.monitor.is_settled() {
             sleep(RETRY_INTERVAL).await;
         }
         let Ok(store) = self.monitor.messages() else { return Ok(()) };

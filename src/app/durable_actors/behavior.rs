@@ -1,6 +1,6 @@
 //! What a host needs of a durable type. An application compiles this for each of its types, but not the host.
 
-use std::{cmp::Ordering, marker::PhantomData, time::Duration};
+use std::{any::type_name, cmp::Ordering, marker::PhantomData, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -38,6 +38,8 @@ pub(super) struct Settings {
     pub(super) handler_timeout: Option<Duration>,
     pub(super) concurrent_handlers_max: Option<usize>,
     pub(super) key_retention: Duration,
+    /// Whether it replies with a `Result`, and does not say what an `Err` does.
+    pub(super) lacks_on_err: bool,
 }
 
 /// A [`Durable`] type without its types. Each [`Payload`] is a state, unless it is named otherwise.
@@ -85,8 +87,14 @@ impl Settings {
             handler_timeout: D::HANDLER_TIMEOUT,
             concurrent_handlers_max: D::CONCURRENT_HANDLERS_MAX,
             key_retention: D::KEY_RETENTION.min(DELAY_MAX),
+            lacks_on_err: D::ON_ERR.undoes.is_none() && is_result(type_name::<D::Reply>()),
         }
     }
+}
+
+/// Compares the names, because generic code cannot tell otherwise.
+fn is_result(name: &str) -> bool {
+    name.split('<').next() == type_name::<Result<(), ()>>().split('<').next()
 }
 
 impl Response {
@@ -180,6 +188,12 @@ impl<D: Durable> Behavior for Typed<D> {
         context: &'a Context,
     ) -> BoxFuture<'a, anyhow::Result<Payload>> {
         let state = state.downcast_mut::<D>();
-        Box::pin(async move { state.handle(request.downcast(), context).await.map(Payload::new) })
+        Box::pin(async move {
+            let reply = state.handle(request.downcast(), context).await?;
+            if D::ON_ERR.undoes.is_some_and(|undoes| undoes(&reply)) {
+                context.refuse();
+            }
+            Ok(Payload::new(reply))
+        })
     }
 }

@@ -4,24 +4,25 @@ use std::{
     fmt,
     ops::Deref,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
 };
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use sha2::{Digest, Sha256};
 
 use super::{
+    id_check::Address,
     message_run::MessageRun,
     outbox::{Outbox, SendError},
     record::{OldState, encode_message},
 };
 use crate::{
-    app::key_actors::{ActorContext, Payload, Protocol},
-    client::Client,
+    app::key_actors::{ActorContext, IdType, Payload, Protocol},
+    client::{Client, HandlerRun},
     core::services::change::MessageId,
-    key::Key,
 };
 
 /// The state of an actor that survives crashes. A new one starts as its `Default`. Encoded, it has at most 16 MiB.
@@ -51,11 +52,16 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// How long the outcome of [`ask_once`](super::DurableHandle::ask_once) is kept, by the store's clock. Choose more than your clients
     /// keep retrying, and more than the request timeout.
     const KEY_RETENTION: Duration = Duration::from_secs(24 * 3_600);
-    /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](Key::escape).
-    type Id: Serialize + ?Sized;
+    /// What an `Err` does with the changes of its call. A type whose [`Reply`](Durable::Reply) is a `Result` has to declare that.
+    const ON_ERR: OnErr<Self::Reply> = OnErr::UNDECLARED;
+    /// The fields that the ids had before an intended change, as the error of a call shows them, such as `"{tenant,number}"`. Their
+    /// actors stay in the store, and those with the new fields start empty.
+    const FORMER_ID_FIELDS: &'static [&'static str] = &[];
+    /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](crate::key::Key::escape).
+    type Id: IdType + ?Sized;
     /// At most 256 KiB when encoded.
     type Request: Serialize + DeserializeOwned + Send + 'static;
-    /// At most 4 MiB when encoded. If it is a `Result`, a call that replies with `Err` is saved too, unless it uses [`Context::refuse`].
+    /// At most 4 MiB when encoded. If it is a `Result`, declare [`ON_ERR`](Durable::ON_ERR).
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
     /// Handles one call at a time. An error, a panic or a [timeout](Durable::HANDLER_TIMEOUT) undoes this call's changes of `self`,
@@ -80,10 +86,36 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
+/// The value of [`Durable::ON_ERR`]: [`OnErr::UNDO`] or [`OnErr::KEEP`].
+pub struct OnErr<Reply> {
+    /// Returns whether a reply undoes its call. It is `None` unless that is declared.
+    pub(super) undoes: Option<fn(&Reply) -> bool>,
+}
+
+impl<Reply> OnErr<Reply> {
+    const UNDECLARED: Self = Self { undoes: None };
+}
+
+impl<T, E> OnErr<Result<T, E>> {
+    /// An `Err` is a [refusal](Context::refuse), so nothing of its call is saved.
+    pub const UNDO: Self = Self { undoes: Some(Result::is_err) };
+    /// The changes are saved, such as a count of failed logins, unless the handler calls [`Context::refuse`].
+    pub const KEEP: Self = Self { undoes: Some(|_| false) };
+}
+
+impl<Reply> fmt::Debug for OnErr<Reply> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OnErr").finish_non_exhaustive()
+    }
+}
+
 /// The surroundings of one call to a [`Durable`] actor.
 pub struct Context {
     actor: ActorContext,
+    pub(super) run: Arc<HandlerRun>,
     message: Option<Arc<MessageRun>>,
+    /// What is the same in each run for this request. A plain call runs once, and gets a random one.
+    request_id: OnceLock<String>,
     outbox: Mutex<Outbox>,
     is_refused: AtomicBool,
     pub(super) is_deleted: AtomicBool,
@@ -91,15 +123,17 @@ pub struct Context {
 
 impl Context {
     pub(super) fn new(
-        client: Client,
-        key: Key,
-        resources: Arc<http::Extensions>,
+        actor: ActorContext,
+        run: Arc<HandlerRun>,
         outbox: Outbox,
         message: Option<Arc<MessageRun>>,
+        idempotency_key: Option<&str>,
     ) -> Self {
         Self {
-            actor: ActorContext::new(client, key, resources),
+            actor,
+            run,
             message,
+            request_id: idempotency_key.map_or_else(OnceLock::new, |key| format!("key {key}").into()),
             outbox: Mutex::new(outbox),
             is_refused: AtomicBool::new(false),
             is_deleted: AtomicBool::new(false),
@@ -116,6 +150,9 @@ impl Context {
 
     /// Returns the client of the actor's node, for calls to other actors and caches. Its calls to actors and providers first wait for
     /// [`Context::saved`], and fail if that does. So do those of its clones.
+    ///
+    /// A call that would change a durable actor fails, unless it has an [idempotency key](Context::idempotency_key) or is
+    /// [repeatable](crate::methods::Call::repeatable). Send a [message](Context::to) instead.
     #[must_use]
     pub fn client(&self) -> &Client {
         self.actor.client()
@@ -127,7 +164,32 @@ impl Context {
     /// # Errors
     /// The store has not confirmed those changes. This call then fails too, whatever its handler returns.
     pub async fn saved(&self) -> Result<(), DurableError> {
-        self.client().barrier().pass().await.map_err(|error| DurableError::NotApplied(error.to_string()))
+        self.has_other_effects.store(true, Relaxed);
+        self.run.barrier.pass().await.map_err(|error| DurableError::NotApplied(error.to_string()))
+    }
+
+    /// Returns an idempotency key for another actor or an outside service. It is the same whenever this request is handled again, and
+    /// differs for each `step`, request and actor.
+    #[must_use]
+    pub fn idempotency_key(&self, step: &str) -> String {
+        let request_id = self.request_id.get_or_init(|| match self.message_id() {
+            Some(message) => format!("message {message}"),
+            None => {
+                let world = &self.actor.client.shared().context.world;
+                format!("call {:x} {:x}", world.seed(), world.seed())
+            }
+        });
+        // Only the last part can have a NUL character.
+        let parts = [self.outbox().type_name(), self.key.as_str(), request_id, step];
+        hex::encode(&Sha256::digest(parts.join("\0"))[..16])
+    }
+
+    /// Marks `error` as one that a retry can cure, as in `.map_err(|error| context.temporary(error))?`. If the call then fails with it,
+    /// or is refused, its idempotency key records no outcome, and the caller gets [`DurableError::NotApplied`].
+    pub fn temporary(&self, error: impl Into<anyhow::Error>) -> anyhow::Error {
+        let error = error.into();
+        self.run.note_temporary(&error);
+        error
     }
 
     /// Returns the value of this type that the application has given to [`NodeBuilder::resource`](crate::NodeBuilder::resource).
@@ -144,10 +206,10 @@ impl Context {
     /// # Errors
     /// See [`SendError`]. A call may have 10,000 messages and timers with 16 MiB in all, and 100,000 messages may wait for one receiver.
     pub fn send<D: Durable>(&self, to: &D::Id, request: D::Request) -> Result<(), SendError> {
-        let to = key_of(to).map_err(SendError::Invalid)?;
+        let to = Address::new(&self.actor.client, D::NAME, D::FORMER_ID_FIELDS, to).map_err(SendError::Invalid)?;
         let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
-        let sent = self.outbox().send(protocol::<D>(), &to, body);
-        sent.inspect_err(|error| self.outbox().remember(error))
+        let sent = self.outbox().send(protocol::<D>(), to, body);
+        sent.inspect_err(|error| error.note_in(&self.run))
     }
 
     /// Makes this actor handle `request` once, `delay` after this call is saved. It replaces a timer of the same name. `D` is `Self`.
@@ -157,7 +219,7 @@ impl Context {
     pub fn set_timer<D: Durable>(&self, name: &str, delay: Duration, request: D::Request) -> Result<(), SendError> {
         let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
         let set = self.outbox().set_timer(D::NAME, name, delay, body);
-        set.inspect_err(|error| self.outbox().remember(error))
+        set.inspect_err(|error| error.note_in(&self.run))
     }
 
     /// Cancels the timer of this name, if there is one and this call is saved. The call fails if the store has no timers.
@@ -262,11 +324,6 @@ pub(super) struct Response<R = Payload> {
 
 pub(super) fn protocol<D: Durable>() -> &'static Protocol {
     &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, D::VERSION) }
-}
-
-pub(crate) fn key_of(id: &(impl Serialize + ?Sized)) -> Result<Key, String> {
-    let key = || anyhow::Ok(Key::escape(serde_json::to_string(id)?)?);
-    key().map_err(|error| format!("the id cannot be used: {error}"))
 }
 
 fn unencodable(error: String) -> SendError {

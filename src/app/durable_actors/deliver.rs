@@ -83,7 +83,7 @@ struct Handled {
 impl Host {
     /// Returns when to deliver the queue again, and in which lane. With `None`, that is left to wake-ups and the poll.
     pub(super) async fn deliver(self: &Arc<Self>, delivery: &Delivery) -> Option<(Duration, Lane)> {
-        self.monitor.messages().ok()?;
+        self.monitor.messages().ok().filter(|_| self.monitor.is_settled())?;
         self.check_fitness().ok()?;
         let Delivery { key, lane, .. } = delivery;
         let instance = self.enter(key)?;

@@ -2,15 +2,19 @@
 
 use std::{fmt, marker::PhantomData};
 
+use futures::future::BoxFuture;
+
 use super::{
-    definition::{Durable, DurableError, Response, key_of, protocol},
+    definition::{Durable, DurableError, Response, protocol},
+    id_check::{Address, IdCheck},
     listing::{InspectError, PendingMessage},
     outbox::check_name,
     queries::{Cursor, Page},
+    state::WOULD_CHANGE,
 };
 use crate::{
     app::key_actors::{Payload, Protocol, ReplyKind, Route, Unanswered},
-    client::Client,
+    client::{Client, HandlerRun},
     core::services::change::MessageId,
     key::Key,
 };
@@ -19,7 +23,21 @@ use crate::{
 pub struct DurableHandle<D> {
     pub(crate) client: Client,
     pub(crate) key: Result<Key, String>,
+    /// Set if its id has fields.
+    pub(super) id_check: Option<IdCheck>,
     actor: PhantomData<fn() -> D>,
+}
+
+/// What happens if a call is made again, as it is by a handler that runs again.
+#[derive(Debug, Default)]
+pub enum Repetition {
+    /// It takes effect again, so a durable handler may only read by it.
+    #[default]
+    Unsafe,
+    /// The application says that this does no harm.
+    Safe,
+    /// It gets the outcome of this idempotency key.
+    Once(String),
 }
 
 /// # Durable actors
@@ -27,27 +45,41 @@ impl Client {
     /// Returns a handle to the durable actor of type `D` with this id.
     #[must_use]
     pub fn durable<D: Durable>(&self, id: &D::Id) -> DurableHandle<D> {
-        DurableHandle { client: self.clone(), key: key_of(id), actor: PhantomData }
+        let (key, id_check) = match Address::new(self, D::NAME, D::FORMER_ID_FIELDS, id) {
+            Ok(Address { key, check }) => (Ok(key), check),
+            Err(reason) => (Err(reason), None),
+        };
+        DurableHandle { client: self.clone(), key, id_check, actor: PhantomData }
     }
 }
 
 impl<D: Durable> DurableHandle<D> {
     /// Sends `request`, and returns the reply once the state that it reflects is saved. If the future is dropped, the outcome is unknown.
+    /// In the handler of a durable actor, it is `NotApplied` if it would change anything.
     ///
     /// # Errors
     /// See [`DurableError`].
     pub async fn ask(&self, request: D::Request) -> Result<D::Reply, DurableError> {
-        self.call(None, request).await
+        self.call(Repetition::Unsafe, request).await
+    }
+
+    /// Like [`ask`](Self::ask), but the handler of a durable actor may change this one by it. See
+    /// [`Call::repeatable`](crate::methods::Call::repeatable).
+    ///
+    /// # Errors
+    /// See [`DurableError`].
+    pub async fn ask_repeatable(&self, request: D::Request) -> Result<D::Reply, DurableError> {
+        self.call(Repetition::Safe, request).await
     }
 
     /// Like [`ask`](Self::ask), but all calls to this actor with the same `key` have one effect and one outcome, for
-    /// [`Durable::KEY_RETENTION`]. An error of the handler is an outcome too, unless it stems from a
-    /// [`SendError`](super::SendError) that can pass. Unknown outcomes are retried until the request timeout.
+    /// [`Durable::KEY_RETENTION`]. An error of the handler is an outcome too, unless it is
+    /// [temporary](super::Context::temporary). Unknown outcomes are retried until the request timeout.
     ///
     /// # Errors
     /// See [`DurableError`]. After `NotApplied` or `Unknown`, repeat the call with the same key, which has 1 to 512 bytes.
     pub async fn ask_once(&self, key: impl AsRef<str>, request: D::Request) -> Result<D::Reply, DurableError> {
-        self.call(Some(key.as_ref()), request).await
+        self.call(Repetition::Once(key.as_ref().to_owned()), request).await
     }
 
     /// Lists up to 100 messages and timers that wait for this actor. Start with `None`, and continue with [`Page::next`].
@@ -80,24 +112,92 @@ impl<D: Durable> DurableHandle<D> {
         actors.discard_all_at(key).await
     }
 
-    pub(crate) async fn call(
-        &self,
-        idempotency_key: Option<&str>,
-        request: D::Request,
-    ) -> Result<D::Reply, DurableError> {
-        if let Some(key) = idempotency_key {
-            check_name("an idempotency key", key).map_err(DurableError::NotApplied)?;
-        }
+    pub(crate) async fn call(&self, repetition: Repetition, request: D::Request) -> Result<D::Reply, DurableError> {
         let key = self.key.as_ref().map_err(|reason| DurableError::NotApplied(reason.clone()))?;
+        let run = self.client.handler_run();
+        let caller = Caller::new(run.as_deref(), &repetition)?;
         let route = Route {
             protocol: protocol::<D>(),
             client: &self.client,
             key,
-            idempotency_key,
+            idempotency_key: repetition.key(),
+            reader: caller.reader(),
             classify: kind_of::<D::Reply>,
         };
-        let response = route.ask(Payload::new(request)).await.map_err(classify)?;
-        response.downcast::<Response<D::Reply>>().result.map_err(|error| with_actor(error, route.protocol, key))
+        if run.is_some() || self.id_check.is_some() {
+            caller.prepare(&route, self.id_check.as_ref()).await?;
+        }
+        let result = match route.ask(Payload::new(request)).await {
+            Ok(response) => {
+                response.downcast::<Response<D::Reply>>().result.map_err(|error| with_actor(error, route.protocol, key))
+            }
+            Err(unanswered) => Err(classify(unanswered)),
+        };
+        result.inspect_err(|error| caller.failed(error))
+    }
+}
+
+impl Repetition {
+    fn key(&self) -> Option<&str> {
+        let Self::Once(key) = self else { return None };
+        Some(key)
+    }
+}
+
+/// Who makes a call.
+#[derive(Clone, Copy)]
+enum Caller<'a> {
+    Application,
+    /// A durable handler, whose call may change nothing.
+    Reader(&'a HandlerRun),
+    Writer(&'a HandlerRun),
+}
+
+impl<'a> Caller<'a> {
+    fn new(run: Option<&'a HandlerRun>, repetition: &Repetition) -> Result<Self, DurableError> {
+        if let Some(key) = repetition.key() {
+            check_name("an idempotency key", key).map_err(DurableError::NotApplied)?;
+        }
+        let Some(run) = run else { return Ok(Self::Application) };
+        match repetition {
+            Repetition::Once(_) if run.is_read => Err(DurableError::NotApplied(WOULD_CHANGE.to_owned())),
+            Repetition::Safe | Repetition::Once(_) if !run.is_read => Ok(Self::Writer(run)),
+            _ => Ok(Self::Reader(run)),
+        }
+    }
+
+    fn reader(self) -> Option<&'a HandlerRun> {
+        let Self::Reader(run) = self else { return None };
+        Some(run)
+    }
+
+    /// Does what has to precede the call.
+    fn prepare(self, route: &'a Route<'_>, id_check: Option<&'a IdCheck>) -> BoxFuture<'a, Result<(), DurableError>> {
+        Box::pin(async move {
+            let checked = match id_check {
+                Some(check) => check.at_host(route.client, route.protocol, route.key).await,
+                None => Ok(()),
+            };
+            let checked = checked
+                .map_err(|error| with_actor(DurableError::NotApplied(error.to_string()), route.protocol, route.key));
+            let (Self::Reader(run) | Self::Writer(run)) = self else { return checked };
+            checked.inspect_err(|error| run.note_temporary(error))?;
+            run.barrier.pass().await.map_err(|error| DurableError::NotApplied(error.to_string()))?;
+            if matches!(self, Self::Writer(_)) {
+                run.begin_change();
+            }
+            Ok(())
+        })
+    }
+
+    fn failed(self, error: &DurableError) {
+        let (Self::Reader(run) | Self::Writer(run)) = self else { return };
+        if let DurableError::NotApplied(reason) | DurableError::Unknown(reason) = error {
+            run.note_temporary(reason);
+        }
+        if matches!((self, error), (Self::Writer(_), DurableError::NotApplied(_))) {
+            run.cancel_change();
+        }
     }
 }
 
@@ -126,7 +226,7 @@ fn kind_of<R: 'static>(response: &Payload) -> ReplyKind {
 
 impl<D> Clone for DurableHandle<D> {
     fn clone(&self) -> Self {
-        Self { client: self.client.clone(), key: self.key.clone(), actor: PhantomData }
+        Self { client: self.client.clone(), key: self.key.clone(), id_check: self.id_check.clone(), actor: PhantomData }
     }
 }
 

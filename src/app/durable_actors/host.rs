@@ -125,7 +125,7 @@ impl Host {
             store_time: None,
             rivalry: Rivalry::default(),
         };
-        let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store));
+        let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store, &home.stores));
         Self {
             sender: Arc::new(Sender::new(Client::new(home.shared.clone()), settings.protocol, monitor.clone())),
             monitor,

@@ -12,12 +12,13 @@
 // | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
 // | `quota`, `attempts` | the limits that deliveries share, and the records that count their crashes |
+// | `id_check` | refuses an id whose fields have changed |
 // | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
 // | `watch` | streams of saved states |
 // | `report` | what operators see |
 // | `moves` | who runs an actor while the hosts change |
 // | `monitor` | requests to the store, and whether that works |
-// | `neighbours` | who else uses the store |
+// | `neighbours` | who else uses the store, and which cluster hosts |
 // | `memory`, `sqlite`, `postgres` | our stores |
 
 mod admit;
@@ -27,6 +28,7 @@ mod definition;
 mod deliver;
 mod handle;
 mod host;
+mod id_check;
 mod instance;
 mod listing;
 mod memory;
@@ -59,9 +61,8 @@ pub use deadpool_postgres;
 pub use self::postgres::PostgresStore;
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::SqliteStore;
-pub(crate) use self::{definition::key_of, service::DurableType};
 pub use self::{
-    definition::{Context, Durable, DurableError},
+    definition::{Context, Durable, DurableError, OnErr},
     handle::DurableHandle,
     listing::{ActorId, DurableActors, InspectError, MessageSource, PendingMessage},
     memory::MemoryStore,
@@ -71,6 +72,7 @@ pub use self::{
     store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
     watch::{Watch, WatchError},
 };
+pub(crate) use self::{handle::Repetition, service::DurableType};
 pub use crate::core::services::{
     change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},
     message_tables::{Attempt, DueQueue, MessageTables, QueueHead, StoredMessage},

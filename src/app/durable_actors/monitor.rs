@@ -3,6 +3,7 @@
 //! A failed or slow request may be the fault of one row. So it only starts a check, which reads and writes a row that never exists.
 
 use std::{
+    collections::BTreeSet,
     hash::Hasher,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard},
@@ -19,13 +20,14 @@ use tracing::{Instrument, info, warn};
 
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
-    app::services::isolated,
+    app::services::{StoreSettings, isolated},
     core::{
-        membership::{MemberState, StoreRank, StoreReport},
+        membership::{Member, MemberState, StoreRank, StoreReport},
         services::{
-            Group, Rejection, StoreHealth,
+            Group, StoreHealth,
             change::{Change, StateChange},
             report::{DurableReport, Outage},
+            seniority::{Seniority, Tenancy},
             statistics::Failures,
         },
     },
@@ -54,6 +56,7 @@ pub(super) struct Monitor {
     suspected: Notify,
     /// Notified after each check.
     pub(super) checked: Notify,
+    decided: Notify,
 }
 
 #[derive(Default)]
@@ -64,7 +67,12 @@ struct Status {
     support: Option<MessageSupport>,
     report: StoreReport,
     health: StoreHealth,
-    rejection: Rejection,
+    trial: Trial,
+    tenancy: Tenancy,
+    /// The stores that this node's may replace: those of the setting, and its own former ones.
+    replaced: BTreeSet<u64>,
+    /// The stores of the other nodes, as last seen.
+    others: BTreeSet<u64>,
     /// A row that has been readable, for stores that reject the id of the check.
     readable: Option<StateId>,
     /// Whether a write has returned a lower version than it has replaced, which a store may do.
@@ -74,6 +82,15 @@ struct Status {
     saves: u64,
     conflicts: u64,
     errors: Failures,
+}
+
+/// Whether the store has ever worked for this process.
+#[derive(Default, PartialEq, Eq)]
+enum Trial {
+    #[default]
+    Pending,
+    Failed(String),
+    Passed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,34 +104,45 @@ pub(super) enum Unfit {
     Failing(String),
     /// The hosts use another store.
     Rejected,
+    /// Another cluster uses this one, or may.
+    Taken(Tenancy),
 }
 
 impl Unfit {
     pub(super) fn describe(&self, node: &NodeName) -> String {
         match self {
             Self::Rejected => format!("{node} has another store than the other hosts"),
+            Self::Taken(tenancy) => format!("{node} waits for {}", tenancy_obstacle(tenancy)),
             Self::Failing(reason) => format!("the store fails at {node}: {reason}"),
         }
     }
 }
 
 impl Monitor {
-    pub(super) fn new(shared: Arc<Shared>, actor: &'static str, store: Arc<dyn Store>) -> Self {
-        let checks = SingleFlight::default();
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        actor: &'static str,
+        store: Arc<dyn Store>,
+        settings: &StoreSettings,
+    ) -> Self {
+        let tenancy = Seniority::new(settings.are_shared).tenancy();
         Self {
             shared,
             actor,
             store,
-            status: Mutex::default(),
-            checks,
+            status: Mutex::new(Status { tenancy, replaced: settings.replaced.clone(), ..Status::default() }),
+            checks: SingleFlight::default(),
             suspected: Notify::new(),
             checked: Notify::new(),
+            decided: Notify::new(),
         }
     }
 
     pub(super) async fn load(&self, id: &StateId) -> Result<Stored, String> {
         let stored = self.request(self.store.load(id)).instrument(trace::span_within!("load")).await?;
-        self.status().readable = Some(id.clone());
+        let mut status = self.status();
+        status.readable = Some(id.clone());
+        status.trial = Trial::Passed;
         Ok(stored)
     }
 
@@ -230,18 +258,48 @@ impl Monitor {
         found < seen && (found == 0 || !self.status().has_unordered_versions)
     }
 
-    pub(super) fn is_identified(&self) -> bool {
-        self.status().is_identified
+    /// Returns whether the store has told its identity, and which cluster hosts.
+    pub(super) fn is_settled(&self) -> bool {
+        let status = self.status();
+        status.is_identified && status.tenancy != Tenancy::Undecided
     }
 
-    /// Waits until the store has told its identity. Without that, an actor could start from the wrong store.
-    pub(super) async fn identify(&self) -> Result<(), Unfit> {
-        self.checks.join_running(&Depth::Identity, self.check(Depth::Identity)).await;
-        let status = self.status();
-        match status.health.failure() {
-            Some(reason) if !status.is_identified => Err(Unfit::Failing(reason.to_owned())),
-            _ => Ok(()),
+    /// Waits until the store [is settled](Self::is_settled). Without that, an actor could start from the wrong one.
+    pub(super) async fn settle(&self) -> Result<(), Unfit> {
+        if !self.status().is_identified {
+            self.checks.join_running(&Depth::Identity, self.check(Depth::Identity)).await;
+            let status = self.status();
+            if let Some(reason) = status.health.failure().filter(|_| !status.is_identified) {
+                return Err(Unfit::Failing(reason.to_owned()));
+            }
         }
+        let decided = self.decided.notified();
+        if self.tenancy() == Tenancy::Undecided && timeout(self.request_limit(), decided).await.is_err() {
+            self.suspected.notify_one();
+            return Err(Unfit::Taken(Tenancy::Undecided));
+        }
+        Ok(())
+    }
+
+    pub(super) fn tenancy(&self) -> Tenancy {
+        self.status().tenancy.clone()
+    }
+
+    pub(super) fn set_tenancy(&self, tenancy: Tenancy) {
+        if std::mem::replace(&mut self.status().tenancy, tenancy.clone()) == tenancy {
+            return;
+        }
+        if let Tenancy::Excluded(cluster) = &tenancy {
+            warn!(
+                actor = self.actor,
+                cluster,
+                "this node does not host the type, because another cluster has used its store for longer; give it a database of its own"
+            );
+        }
+        if tenancy != Tenancy::Undecided {
+            self.decided.notify_waiters();
+        }
+        self.checked.notify_one();
     }
 
     /// Finds out whether the store as a whole is the cause of a failure.
@@ -257,36 +315,54 @@ impl Monitor {
         if group.stores.is_rejected(group.view.me(), &status.report) {
             return Some(Unfit::Rejected);
         }
+        if matches!(status.tenancy, Tenancy::Excluded(_)) {
+            return Some(Unfit::Taken(status.tenancy.clone()));
+        }
         let reason = status.health.failure().filter(|_| group.has_other_working_store())?;
         Some(Unfit::Failing(reason.to_owned()))
     }
 
-    /// Updates what this node announces, and logs when it stops or resumes hosting.
+    /// Updates what this node announces and what its readiness waits for, and logs when it stops or resumes hosting.
     pub(super) fn announce(&self, group: &Group) {
         let actor = self.actor;
         let me = group.view.me();
         let status = &mut *self.status();
         let was_rejected = status.report.rank == StoreRank::Rejected;
         if !group.is(me, MemberState::Joining) && !self.shared.lifecycle.awaits_gossip(&group.view) {
-            let is_silent = |host: &_| group.is(host, MemberState::Dead) || group.is(host, MemberState::Away);
-            let now = self.shared.context.uptime();
-            status.report.rank = status.rejection.rank(&group.stores, me, &status.report, is_silent, now);
+            let is_over = |identity| status.replaced.contains(&identity) && !self.has_host(group, identity);
+            status.report = group.stores.compare(me, status.report, is_over);
         }
+        // Another node may have noticed sooner that their common address leads to another database.
+        let others = group.stores.identities_beside(me);
+        if others.difference(&status.others).any(|other| status.report.identity.is_some_and(|own| own != *other)) {
+            self.suspected.notify_one();
+        }
+        status.others = others;
         match status.report.rank {
             StoreRank::Rejected if !was_rejected => warn!(
                 actor,
-                "this node does not host the type, because its store differs from that of the hosts; give all nodes the same one"
+                hosts_store = group.stores.preferred_to(me, &status.report).map(|identity| format!("{identity:x}")),
+                "this node does not host the type, because its store differs from that of the hosts; give all nodes the same one, \
+                 or for a planned move name theirs in DATAD_REPLACES_STORE"
             ),
-            StoreRank::Provisional if was_rejected => {
-                warn!(
-                    actor,
-                    "this node hosts the type from its own store, because all hosts with another one have left"
-                );
-            }
+            StoreRank::Established if was_rejected => info!(actor, "the cluster now uses this node's store"),
             _ => {}
         }
         status.report.is_failing = status.health.failure().is_some();
-        self.shared.context.services.stores().insert(actor, status.report);
+        let services = &self.shared.context.services;
+        services.stores().insert(actor, status.report);
+        let obstacle = status.obstacle(group).map(|text| format!("the store of {actor}: {text}"));
+        services.store_obstacles.send_if_modified(|all| match obstacle {
+            Some(text) => all.insert(actor, text.clone()) != Some(text),
+            None => all.remove(actor).is_some(),
+        });
+    }
+
+    /// Returns whether a member that has not left hosts from this store. One that seems dead may only be cut off.
+    fn has_host(&self, group: &Group, identity: u64) -> bool {
+        let others = group.view.members().filter(|it| it.name != *group.view.me() && it.state != MemberState::Left);
+        let mut reports = others.flat_map(Member::stores).filter(|(actor, _)| *actor == self.actor);
+        reports.any(|(_, report)| report.identity == Some(identity) && report.rank == StoreRank::Established)
     }
 
     /// Checks the store after each suspicion and while it fails, for as long as the node runs.
@@ -294,11 +370,38 @@ impl Monitor {
         let mut depth = Depth::Identity;
         loop {
             self.checks.join_running(&depth, self.check(depth)).await;
+            while !self.try_out().await && self.status().health.failure().is_none() {
+                if timeout(CHECK_INTERVAL, self.suspected.notified()).await.is_ok() {
+                    self.diagnose().await;
+                }
+            }
             sleep(CHECK_INTERVAL).await;
             let is_failing = self.status().health.failure().is_some();
             let is_suspected = is_failing || timeout(IDENTITY_INTERVAL, self.suspected.notified()).await.is_ok();
             depth = if is_suspected { Depth::Rows } else { Depth::Identity };
         }
+    }
+
+    /// Reads a row, unless that has worked before. Returns whether it has by now. A failure is no verdict, since a store may reject the id.
+    async fn try_out(&self) -> bool {
+        if self.status().trial == Trial::Passed {
+            return true;
+        }
+        let failure = self.status().health.failure().map(str::to_owned);
+        let result = match failure {
+            Some(reason) => Err(reason),
+            None => within(self.request_limit(), self.store.version(&self.check_id())).await,
+        };
+        let mut status = self.status();
+        if status.trial != Trial::Passed {
+            status.trial = result.map_or_else(Trial::Failed, |_| Trial::Passed);
+        }
+        self.checked.notify_one();
+        status.trial == Trial::Passed
+    }
+
+    fn check_id(&self) -> StateId {
+        StateId { actor: self.actor, id: CHECK_ID.to_owned() }
     }
 
     async fn check(&self, depth: Depth) {
@@ -337,12 +440,14 @@ impl Monitor {
         status.report.has_messages = Some(support == MessageSupport::Available);
         status.support = Some(support);
         status.is_identified = true;
-        status.report.identity = identity.as_deref().map(hash);
+        let identity = identity.map(|text| hash(text.as_bytes()));
+        let former = std::mem::replace(&mut status.report.identity, identity);
+        status.replaced.extend(former.filter(|_| former != identity));
         Ok(())
     }
 
     async fn check_rows(&self) -> Result<(), String> {
-        let id = StateId { actor: self.actor, id: CHECK_ID.to_owned() };
+        let id = self.check_id();
         let limit = self.check_limit();
         if let Err(reason) = within(limit, self.store.version(&id)).await {
             let readable = self.status().readable.clone().ok_or(reason.as_str())?;
@@ -390,6 +495,40 @@ impl Monitor {
     }
 }
 
+impl Status {
+    /// Describes what keeps this node from being ready, if anything.
+    fn obstacle(&self, group: &Group) -> Option<String> {
+        let me = group.view.me();
+        if let Some(preferred) = group.stores.preferred_to(me, &self.report) {
+            let text = format!(
+                "the same one as its hosts; for a planned move, set DATAD_REPLACES_STORE={preferred:x} or stop all nodes"
+            );
+            return (!self.replaced.contains(&preferred)).then_some(text);
+        }
+        match &self.trial {
+            Trial::Pending => Some("its first answer".to_owned()),
+            Trial::Failed(reason) => {
+                group.stores.works_elsewhere(me).then(|| format!("access to it, which other hosts have: {reason}"))
+            }
+            Trial::Passed if self.report.identity.is_some() && self.report.rank == StoreRank::New => {
+                Some("a comparison with those of the other hosts".to_owned())
+            }
+            Trial::Passed => (self.tenancy != Tenancy::Hosting).then(|| tenancy_obstacle(&self.tenancy)),
+        }
+    }
+}
+
+fn tenancy_obstacle(tenancy: &Tenancy) -> String {
+    let cluster = match tenancy {
+        Tenancy::Excluded(Some(name)) => format!("the cluster {name:?}"),
+        Tenancy::Excluded(None) => "a cluster without a name".to_owned(),
+        Tenancy::Undecided | Tenancy::Hosting => return "proof that no other cluster uses the store".to_owned(),
+    };
+    format!(
+        "a store of its own, because {cluster} has used this one for longer; if that has stopped for good, restart this node"
+    )
+}
+
 async fn within<T>(limit: Duration, operation: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
     timeout(limit, isolated(operation)).await.map_err(|_| format!("timed out after {limit:?}"))?
 }
@@ -398,8 +537,8 @@ fn without_rows(version: u64) -> Committed {
     Committed { version, lengths: Vec::new() }
 }
 
-fn hash(identity: &str) -> u64 {
+pub(super) fn hash(bytes: &[u8]) -> u64 {
     let mut hasher = SipHasher13::new();
-    hasher.write(identity.as_bytes());
+    hasher.write(bytes);
     hasher.finish()
 }

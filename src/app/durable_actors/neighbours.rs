@@ -1,80 +1,182 @@
-//! Looks for the [other users](crate::core::services::neighbours) of a type's store. One host does that for its cluster.
+//! Looks for the [other users](crate::core::services::neighbours) of a type's store, and finds out
+//! [which cluster hosts](crate::core::services::seniority). One host sends the regular heartbeats of its cluster.
 //!
 //! These requests bypass the monitor, so their failures say nothing about the store.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::{host::Host, store::StateId};
+use super::{
+    host::Host,
+    monitor::{Unfit, hash},
+    store::{SaveError, StateId},
+};
 use crate::{
     app::services::{calls, isolated},
-    core::services::neighbours::{HEARTBEAT_INTERVAL, Heartbeat},
+    core::services::{
+        neighbours::{HEARTBEAT_INTERVAL, Heartbeat},
+        seniority::{ClusterId, KnownClusters, Seniority, Tenancy},
+    },
     key::Key,
+    provider::BoxError,
 };
 
-/// No type can have this name.
+/// No type can have these names.
 const HEARTBEATS: &str = "datad-gossip/hosts";
+const CLUSTERS: &str = "datad-gossip/clusters";
 /// The snapshots and the overdue types are read with every third heartbeat.
 const HEARTBEATS_PER_SNAPSHOT: u64 = 3;
-/// A database may reject the row for good, and log each attempt.
+/// Calls wait while it is undecided which cluster hosts.
+const UNDECIDED_INTERVAL: Duration = Duration::from_millis(500);
+/// How often one turn reads the row of clusters, if other nodes keep writing it.
+const READS_MAX: usize = 4;
+/// A database may reject the rows for good, and log each attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// What one node's turns share.
+struct Lookout {
+    seniority: Seniority,
+    heartbeats: u64,
+    /// Whether the store implements heartbeats. `None` until that is known.
+    takes_part: Option<bool>,
+}
 
 impl Host {
     pub(super) async fn keep_watching_neighbours(&self) {
         let key = Key::new("neighbours").expect("it is a valid key");
+        let mut lookout =
+            Lookout { seniority: Seniority::new(self.home.stores.are_shared), heartbeats: 0, takes_part: None };
         let mut interval = HEARTBEAT_INTERVAL;
         let mut was_shared = false;
         for number in 0..u64::MAX {
-            if self.monitor.is_identified() && self.check_fitness().is_ok() && self.is_here(&self.group(), &key) {
-                interval = match self.swap_heartbeat(number).await {
-                    Ok(()) => HEARTBEAT_INTERVAL,
-                    Err(error) => {
-                        debug!(actor = self.name(), error, "cannot look for a second cluster on the store");
-                        BACKOFF_MAX.min(interval * 2)
-                    }
-                };
-                if number % HEARTBEATS_PER_SNAPSHOT == 0 {
-                    self.read_oldest_snapshot().await;
-                    self.read_overdue_types().await;
-                }
+            let is_delegate =
+                self.monitor.is_settled() && self.check_fitness().is_ok() && self.is_here(&self.group(), &key);
+            let result = self.look_for_clusters(&mut lookout, is_delegate).await;
+            interval = match result {
+                _ if lookout.seniority.tenancy() == Tenancy::Undecided => UNDECIDED_INTERVAL,
+                Ok(()) => HEARTBEAT_INTERVAL,
+                Err(_) => BACKOFF_MAX.min(interval * 2),
+            };
+            if let Err(error) = result {
+                debug!(actor = self.name(), error, "cannot look for a second cluster on the store");
+            }
+            if is_delegate && number % HEARTBEATS_PER_SNAPSHOT == 0 {
+                self.read_oldest_snapshot().await;
+                self.read_overdue_types().await;
             }
             was_shared = self.log_second_cluster(was_shared);
             sleep(interval).await;
         }
     }
 
-    async fn swap_heartbeat(&self, number: u64) -> Result<(), String> {
+    async fn look_for_clusters(&self, lookout: &mut Lookout, is_delegate: bool) -> Result<(), String> {
+        let is_rejected = matches!(self.monitor.unfit(&self.group()), Some(Unfit::Rejected));
+        if lookout.takes_part == Some(false) || is_rejected {
+            return Ok(());
+        }
+        let own = self.cluster_id();
+        let mut swapped = Ok(());
+        if is_delegate || lookout.takes_part.is_none() || lookout.seniority.needs_heartbeat() {
+            swapped = self.swap_heartbeat(lookout, &own).await;
+        }
+        // The first swap of a store finds nothing, but the second does.
+        if swapped.is_ok() && lookout.takes_part.is_none() {
+            swapped = self.swap_heartbeat(lookout, &own).await;
+            if swapped.is_ok() && !*lookout.takes_part.get_or_insert(false) {
+                lookout.seniority.found_nobody();
+                self.monitor.set_tenancy(lookout.seniority.tenancy());
+                return Ok(());
+            }
+        }
+        if swapped.is_err() {
+            lookout.seniority.swap_failed();
+        }
+        let read = self.follow_clusters(&mut lookout.seniority, &own).await;
+        self.monitor.set_tenancy(lookout.seniority.tenancy());
+        swapped.and(read)
+    }
+
+    fn cluster_id(&self) -> ClusterId {
+        let shared = self.shared();
+        let keys = match self.home.stores.has_key {
+            true => shared.peers.net.authority_keys().iter().map(|key| hash(key)).collect(),
+            false => BTreeSet::new(),
+        };
+        ClusterId { name: shared.context.config.cluster.clone(), keys: Some(keys) }
+    }
+
+    async fn swap_heartbeat(&self, lookout: &mut Lookout, own: &ClusterId) -> Result<(), String> {
         let context = &self.shared().context;
-        let group = self.group();
-        let Some(me) = group.on(&context.name) else { return Ok(()) };
-        let cluster = context.config.cluster.clone();
-        let own = Heartbeat { cluster, node: me.node.clone(), incarnation: me.incarnation, number };
+        let view = self.shared().lookup.view.snapshot();
+        let is_watching = lookout.seniority.tenancy() != Tenancy::Hosting;
+        lookout.heartbeats += 1;
+        let heartbeat = Heartbeat {
+            cluster: own.name.clone(),
+            node: context.name.clone(),
+            incarnation: view.member(&context.name).map_or(0, |me| me.incarnation),
+            number: lookout.heartbeats,
+            keys: own.keys.clone(),
+            is_watching,
+        };
         let id = StateId { actor: HEARTBEATS, id: self.name().to_owned() };
-        let swap = isolated(self.monitor.store().swap_heartbeat(&id, calls::encode(&own)));
-        let former = timeout(self.monitor.request_limit(), swap).await.map_err(|_| "it has timed out")??;
-        if let Some(former) = former.and_then(|record| ciborium::from_reader(&record[..]).ok()) {
+        let former = self.ask_store(self.monitor.store().swap_heartbeat(&id, calls::encode(&heartbeat))).await?;
+        if former.is_some() {
+            lookout.takes_part = Some(true);
+        }
+        let former: Option<Heartbeat> = former.and_then(|record| ciborium::from_reader(&record[..]).ok());
+        let found = former.as_ref().map(|it| ClusterId { name: it.cluster.clone(), keys: it.keys.clone() });
+        lookout.seniority.swapped(own, found);
+        if let Some(former) = former.filter(|_| !is_watching) {
             self.neighbours().observe_heartbeat(context.uptime(), former, &self.group().view);
         }
         Ok(())
     }
 
+    /// Reads the row of clusters, and writes it until `seniority` agrees with it.
+    async fn follow_clusters(&self, seniority: &mut Seniority, own: &ClusterId) -> Result<(), String> {
+        let context = &self.shared().context;
+        let store = self.monitor.store();
+        let id = StateId { actor: CLUSTERS, id: self.name().to_owned() };
+        for _ in 0..READS_MAX {
+            let stored = self.ask_store(store.load(&id)).await?;
+            let known = match &stored.state {
+                Some(record) => ciborium::from_reader(&record[..]).map_err(|error| error.to_string())?,
+                None => KnownClusters::default(),
+            };
+            let Some(next) = seniority.read(context.uptime(), own, stored.version, known) else { break };
+            // A senior cluster does not wait for the write.
+            self.monitor.set_tenancy(seniority.tenancy());
+            let save = async {
+                match store.save(&id, stored.version, calls::encode(&next)).await {
+                    Err(SaveError::Conflict) => Ok(None),
+                    saved => Ok(Some(saved?)),
+                }
+            };
+            if let Some(version) = self.ask_store(save).await.inspect_err(|_| seniority.found_nobody())? {
+                seniority.written(context.uptime(), version);
+            }
+        }
+        Ok(())
+    }
+
+    async fn ask_store<T>(&self, request: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
+        timeout(self.monitor.request_limit(), isolated(request)).await.map_err(|_| "it has timed out")?
+    }
+
     async fn read_oldest_snapshot(&self) {
-        let read = timeout(self.monitor.request_limit(), isolated(self.monitor.store().oldest_snapshot()));
-        match read.await {
-            Ok(Ok(snapshot)) => self.neighbours().observe_snapshot(self.shared().context.uptime(), snapshot),
-            Ok(Err(error)) => debug!(actor = self.name(), error, "cannot look for an old snapshot of the store"),
-            Err(_) => {}
+        match self.ask_store(self.monitor.store().oldest_snapshot()).await {
+            Ok(snapshot) => self.neighbours().observe_snapshot(self.shared().context.uptime(), snapshot),
+            Err(error) => debug!(actor = self.name(), error, "cannot look for an old snapshot of the store"),
         }
     }
 
     async fn read_overdue_types(&self) {
         let Ok(store) = self.monitor.messages() else { return };
-        match timeout(self.monitor.request_limit(), isolated(store.overdue_types())).await {
-            Ok(Ok(types)) => self.neighbours().observe_overdue_types(self.shared().context.uptime(), types),
-            Ok(Err(error)) => debug!(actor = self.name(), error, "cannot look for the overdue work of other types"),
-            Err(_) => {}
+        match self.ask_store(store.overdue_types()).await {
+            Ok(types) => self.neighbours().observe_overdue_types(self.shared().context.uptime(), types),
+            Err(error) => debug!(actor = self.name(), error, "cannot look for the overdue work of other types"),
         }
     }
 
@@ -82,7 +184,7 @@ impl Host {
     fn log_second_cluster(&self, was_shared: bool) -> bool {
         const MESSAGE: &str =
             "a second cluster hosts this type on the same store, and handles some of its messages and timers";
-        let second = self.neighbours().second_cluster(self.shared().context.uptime(), self.home.has_shared_stores);
+        let second = self.neighbours().second_cluster(self.shared().context.uptime(), self.home.stores.are_shared);
         let Some(second) = second else { return false };
         let actor = self.name();
         if was_shared {

@@ -1,7 +1,7 @@
 //! Collects the messages and timers of one call, and refuses those that could not be saved or delivered.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -9,13 +9,17 @@ use std::{
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::{monitor::Monitor, store::StateId};
+use super::{
+    id_check::{Address, IdCheck, IdError, StoredIds},
+    monitor::Monitor,
+    store::StateId,
+};
 use crate::{
     app::{
         key_actors::{Protocol, group},
         services::Retry,
     },
-    client::Client,
+    client::{Client, HandlerRun},
     core::services::{
         change::{Change, MessageId, NewMessage, QueueId, whole_ms},
         reach::{self, Sightings, Unreachable},
@@ -49,6 +53,15 @@ pub enum SendError {
     Full(String),
 }
 
+impl SendError {
+    /// Keeps it from becoming the outcome of an idempotency key, if a retry can help.
+    pub(super) fn note_in(&self, run: &HandlerRun) {
+        if matches!(self, Self::Unsupported(_) | Self::Full(_)) {
+            run.note_temporary(self);
+        }
+    }
+}
+
 /// What the outboxes of one type share.
 pub(super) struct Sender {
     client: Client,
@@ -59,6 +72,7 @@ pub(super) struct Sender {
     /// The types that have been sent to.
     receivers: Mutex<BTreeMap<&'static str, &'static Protocol>>,
     sightings: Mutex<Sightings>,
+    pub(super) ids: StoredIds,
 }
 
 pub(super) struct Outbox {
@@ -70,8 +84,8 @@ pub(super) struct Outbox {
     added: BTreeMap<QueueId, u64>,
     /// The receivers whose hosts are still starting.
     undecided: BTreeMap<&'static str, &'static Protocol>,
-    /// The texts of this call's errors that a retry can cure.
-    passing_errors: BTreeSet<String>,
+    /// The receivers whose ids have yet to be compared with the stored ones.
+    unchecked: Vec<(&'static Protocol, Key, IdCheck)>,
 }
 
 impl Sender {
@@ -83,6 +97,7 @@ impl Sender {
             long_queues: Mutex::default(),
             receivers: Mutex::default(),
             sightings: Mutex::default(),
+            ids: StoredIds::default(),
         }
     }
 
@@ -146,6 +161,17 @@ impl Sender {
         self.reach(receiver).map_err(|reason| unreachable(receiver, &reason))
     }
 
+    /// Compares the id of a receiver with those in this type's store, which is the receiver's too.
+    async fn check_id(&self, receiver: &'static Protocol, key: &Key, check: IdCheck) -> Result<(), SendError> {
+        if check.has_passed(&self.client, receiver) {
+            return Ok(());
+        }
+        let verdict = self.ids.judge(&self.monitor, StateId::of(receiver.name(), key), &check).await;
+        let checked =
+            verdict.map_err(IdError::Unchecked).and_then(|verdict| check.conclude(&self.client, receiver, verdict));
+        checked.map_err(|error| SendError::Unsupported(format!("cannot send to {}: {error}", receiver.name())))
+    }
+
     fn unsupported(&self, reason: &str) -> SendError {
         SendError::Unsupported(format!("{} cannot use messages, timers or ask_once: {reason}", self.protocol.name()))
     }
@@ -164,32 +190,21 @@ impl Outbox {
             size_bytes: 0,
             added: BTreeMap::new(),
             undecided: BTreeMap::new(),
-            passing_errors: BTreeSet::new(),
+            unchecked: Vec::new(),
         }
     }
 
-    pub(super) fn remember(&mut self, error: &SendError) {
-        if matches!(error, SendError::Unsupported(_) | SendError::Full(_)) {
-            self.passing_errors.insert(error.to_string());
-        }
+    /// Returns whether it changes no message and no timer.
+    pub(super) fn is_empty(&self) -> bool {
+        self.change.is_empty()
     }
 
-    pub(super) fn remember_causes(&mut self, error: &anyhow::Error) {
-        for cause in error.chain().filter_map(|cause| cause.downcast_ref()) {
-            self.remember(cause);
-        }
+    pub(super) fn type_name(&self) -> &'static str {
+        self.sender.protocol.name()
     }
 
-    pub(super) fn passing_error(&self) -> Option<String> {
-        self.passing_errors.first().cloned()
-    }
-
-    /// Returns whether the call has failed by a [`SendError`] that can pass. The text also shows one that a wrapper does not name as its source.
-    pub(super) fn may_pass(&self, failure: &str) -> bool {
-        self.passing_errors.iter().any(|error| failure.contains(error))
-    }
-
-    pub(super) fn send(&mut self, receiver: &'static Protocol, to: &Key, body: Bytes) -> Result<(), SendError> {
+    pub(super) fn send(&mut self, receiver: &'static Protocol, to: Address, body: Bytes) -> Result<(), SendError> {
+        let Address { key: to, check } = to;
         self.sender.check_support()?;
         let is_undecided = match self.sender.reach(receiver) {
             Ok(()) => false,
@@ -197,7 +212,7 @@ impl Outbox {
             Err(reason) => return Err(unreachable(receiver, &reason)),
         };
         let name = format!("{}/{}", self.sender.protocol.name(), self.key.unescape());
-        let queue = StateId::of(receiver.name(), to).queue(name);
+        let queue = StateId::of(receiver.name(), &to).queue(name);
         if let Some(length) = self.sender.long_queues().get(&queue) {
             let added = self.added.entry(queue.clone()).or_default();
             if length + *added >= QUEUE_LENGTH_MAX {
@@ -210,6 +225,7 @@ impl Outbox {
         if is_undecided {
             self.undecided.insert(receiver.name(), receiver);
         }
+        self.unchecked.extend(check.map(|check| (receiver, to, check)));
         Ok(())
     }
 
@@ -255,12 +271,16 @@ impl Outbox {
         let sender = self.sender.clone();
         let change = std::mem::take(&mut self.change);
         let undecided = std::mem::take(&mut self.undecided);
+        let unchecked = std::mem::take(&mut self.unchecked);
         async move {
             if !change.is_empty() {
                 sender.check_store()?;
             }
             for receiver in undecided.into_values() {
                 Box::pin(sender.await_reach(receiver)).await?;
+            }
+            for (receiver, key, check) in unchecked {
+                Box::pin(sender.check_id(receiver, &key, check)).await?;
             }
             Ok(change)
         }

@@ -43,7 +43,7 @@ impl Host {
         let others_have_messages = group.stores.reports().any(|(_, report)| report.has_messages == Some(true));
         let result = match self.monitor.messages() {
             Ok(store) if is_host => self.read_page(store, poll, scan).await,
-            Err(reason) if is_host && others_have_messages && self.monitor.is_identified() => Err(reason),
+            Err(reason) if is_host && others_have_messages && self.monitor.is_settled() => Err(reason),
             _ => {
                 *poll = Poll::new(self.name(), context.uptime() + POLL_INTERVAL);
                 self.backlog().poll_answered();

@@ -193,11 +193,11 @@ impl Host {
     /// Fails unless this node's store is that of the hosts.
     pub(super) async fn check_store(&self) -> Result<(), String> {
         let me = &self.shared().context.name;
-        if !self.monitor.is_identified() {
-            self.monitor.identify().await.map_err(|unfit| unfit.describe(me))?;
+        if !self.monitor.is_settled() {
+            self.monitor.settle().await.map_err(|unfit| unfit.describe(me))?;
         }
         match self.monitor.unfit(&self.group()) {
-            Some(unfit @ Unfit::Rejected) => Err(unfit.describe(me)),
+            Some(unfit @ (Unfit::Rejected | Unfit::Taken(_))) => Err(unfit.describe(me)),
             _ => Ok(()),
         }
     }

@@ -122,6 +122,7 @@ fn build_record(
 }
 
 /// The latest state of an actor. It shows whether a call has changed the value, and undoes one that fails.
+#[derive(Clone)]
 pub(super) struct Snapshot {
     state: Bytes,
     /// Shows changes that the format of `state` hides, so that they get another format or a warning.

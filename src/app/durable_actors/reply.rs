@@ -16,6 +16,8 @@ pub(super) struct Call {
     pub(super) effect: Effect,
     /// Whether its handler may run again after a conflict, or a save with an unknown outcome.
     pub(super) is_repeatable: bool,
+    /// Whether its handler may have changed another durable actor by a call.
+    pub(super) has_changed_others: bool,
     pub(super) span: Span,
 }
 
@@ -35,19 +37,29 @@ impl Call {
 
     /// Fails a call of a failed round.
     pub(super) fn fail(self, cause: &SaveError) {
-        let error = match (cause, &self.effect) {
-            (SaveError::Unknown(_), Effect::Change(_)) => DurableError::Unknown(cause.to_string()),
-            _ => DurableError::NotApplied(cause.to_string()),
-        };
-        let may_help = matches!(cause, SaveError::Conflict) || matches!(error, DurableError::Unknown(_));
+        let may_be_saved = matches!((cause, &self.effect), (SaveError::Unknown(_), Effect::Change(_)));
+        let reason = cause.to_string();
+        let error = if may_be_saved { DurableError::Unknown(reason) } else { undone(reason, self.has_changed_others) };
+        let may_help = may_be_saved || matches!(cause, SaveError::Conflict);
         let should_repeat = self.is_repeatable && may_help;
         let _ = self.port.send(Response { result: Err(error), should_repeat });
     }
 
     /// Fails a call that has built on a failed round.
     pub(super) fn abandon(self) {
-        let error = DurableError::NotApplied("the store has not confirmed the state that it built on".to_owned());
+        let error =
+            undone("the store has not confirmed the state that it built on".to_owned(), self.has_changed_others);
         let should_repeat = self.is_repeatable;
         let _ = self.port.send(Response { result: Err(error), should_repeat });
     }
+}
+
+/// Returns the error of a call that has left its own actor unchanged, and has no outcome.
+pub(super) fn undone(reason: String, has_changed_others: bool) -> DurableError {
+    if has_changed_others {
+        return DurableError::Unknown(format!(
+            "{reason}; its own changes are undone, but not its calls to other actors"
+        ));
+    }
+    DurableError::NotApplied(reason)
 }

@@ -12,7 +12,8 @@ use super::{host::Host, instance::Instance};
 use crate::{
     app::key_actors::{Describe, Description},
     core::services::{
-        report::{AppReport, DurableReport},
+        report::{AppReport, DurableReport, SecondCluster},
+        seniority::Tenancy,
         statistics::ActorLoad,
     },
     key::Key,
@@ -78,7 +79,10 @@ impl Host {
         report.watched_actors = self.watches.actors() as u64;
         report.watchers = self.watches.streams();
         let neighbours = self.neighbours();
-        report.second_cluster = neighbours.second_cluster(now, self.home.has_shared_stores);
+        report.second_cluster = match self.monitor.tenancy() {
+            Tenancy::Excluded(name) => Some(SecondCluster { name, is_senior: true, ..SecondCluster::default() }),
+            _ => neighbours.second_cluster(now, self.home.stores.are_shared),
+        };
         report.old_snapshot = neighbours.old_snapshot(now);
         report.unhosted = neighbours.unhosted_types(now, &self.group().view);
         report

@@ -11,13 +11,16 @@ use super::{
     host::InUse,
     instance::Turn,
     outbox::Outbox,
-    reply::{Call, Effect},
-    state::{Cause, Job},
+    reply::{Call, Effect, undone},
+    state::{Cause, Job, WOULD_CHANGE},
     store::SaveError,
 };
 use crate::{
-    app::services::{deadlock::Task, is_panic, isolated, spans},
-    client::{Barrier, Client},
+    app::{
+        key_actors::ActorContext,
+        services::{deadlock::Task, is_panic, isolated, spans},
+    },
+    client::{Barrier, Client, HandlerRun},
     core::services::{
         change::Change,
         commits::{Admitted, Round},
@@ -54,15 +57,19 @@ impl InUse {
         let host = &self.host;
         let slot = &mut *turn;
         let (state, epoch) = slot.state.as_mut().expect("a call is admitted only with a state");
-        let client = Client::new(host.shared().clone()).behind(slot.last_change.clone());
         let Job { request, cause, span } = job;
         let (message, basis) = cause.message().unzip();
+        let run = HandlerRun::new(slot.last_change.clone(), matches!(cause, Cause::Read));
+        let client = Client::new(host.shared().clone()).within(run.clone());
+        let actor = ActorContext::new(client, self.key.clone(), host.home.resources.clone());
         let outbox = Outbox::new(host.sender.clone(), self.key.clone());
-        let context = Context::new(client, self.key.clone(), host.home.resources.clone(), outbox, message.cloned());
+        let context = Context::new(actor, run, outbox, message.cloned(), cause.idempotency_key());
+        // Nobody learns the outcome of a message.
+        let has_changed_others = || message.is_none() && context.run.may_have_changed_others();
         let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
-        let is_plain_call = matches!(cause, Cause::Call);
+        let is_plain_call = matches!(cause, Cause::Call | Cause::Read);
         let busy = self.activity.begin_handler(host.shared().context.uptime());
-        let handler = task.run(isolated(state.apply(&*host.behavior, request, &cause, &context)));
+        let handler = task.run(context.run.scope(isolated(state.apply(&*host.behavior, request, &cause, &context))));
         let applied = tokio::select! {
             biased;
             applied = handler.instrument(spans::actor(&span, host.name(), &self.key)).instrument(span.clone()) => applied,
@@ -72,13 +79,15 @@ impl InUse {
                     if let Some(read) = basis {
                         self.commits().end_read(read);
                     }
-                    let _ = port.send(Response { result: Err(DurableError::NotApplied(reason)), should_repeat: true });
+                    let _ = port.send(Response { result: Err(undone(reason, has_changed_others())), should_repeat: true });
                     return None;
                 }
+                context.run.note_temporary(&reason);
                 Err(reason)
             }
         };
         drop(busy);
+        let has_changed_others = has_changed_others();
         slot.state_bytes = state.memory_bytes(&*host.behavior);
         let (result, change) = match applied {
             Ok((reply, change)) => (Ok(reply), change),
@@ -87,8 +96,14 @@ impl InUse {
                     error!(actor = host.name(), id = self.id.id, error, "a handler has panicked; its call is undone");
                 }
                 let mut change = Change::default();
-                if matches!(cause, Cause::Once { .. }) && context.outbox().may_pass(&error) {
-                    (Err(DurableError::NotApplied(error)), change)
+                let is_undecided = match cause {
+                    Cause::Once { .. } => context.run.is_temporary(&error),
+                    Cause::Call => has_changed_others && context.run.is_temporary(&error),
+                    Cause::Read => error == WOULD_CHANGE,
+                    Cause::Message { .. } => false,
+                };
+                if is_undecided {
+                    (Err(undone(error, has_changed_others)), change)
                 } else {
                     cause.record(Err(error.clone()), &mut change);
                     (Err(DurableError::Handler(error)), change)
@@ -96,7 +111,8 @@ impl InUse {
             }
         };
         let change = (!change.is_empty()).then_some(change);
-        let is_repeatable = !is_plain_call || (change.is_none() && !context.has_other_effects.load(Relaxed));
+        let has_other_effects = has_changed_others || context.has_other_effects.load(Relaxed);
+        let is_repeatable = !is_plain_call || (change.is_none() && !has_other_effects);
         let mut effect = Effect::None;
         if change.is_some() {
             let (opener, barrier) = Barrier::new();
@@ -104,7 +120,7 @@ impl InUse {
             effect = Effect::Change(opener);
         }
         trace::set_status(&span, &result);
-        let call = Call { port, result, effect, is_repeatable, span };
+        let call = Call { port, result, effect, is_repeatable, has_changed_others, span };
         let needs_check = host.settings.confirms_reads || !is_plain_call;
         if !needs_check && change.is_none() && self.commits().is_saved(*epoch) {
             call.reply();

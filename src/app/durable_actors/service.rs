@@ -8,7 +8,8 @@ use super::{
     behavior::{Behavior, Settings, Typed},
     definition::Durable,
     host::Host,
-    store::Store,
+    id_check::{IdCheck, IdVerdict},
+    store::{StateId, Store},
 };
 use crate::{
     app::{
@@ -18,6 +19,7 @@ use crate::{
             calls::{Link, linked, serve},
         },
     },
+    config::ConfigError,
     core::membership::ServiceId,
     key::Key,
     provider::Handlers,
@@ -47,6 +49,21 @@ impl Service for DurableType {
         self.settings.protocol.service_id()
     }
 
+    fn check(&self) -> Result<(), ConfigError> {
+        if !self.settings.lacks_on_err {
+            return Ok(());
+        }
+        Err(ConfigError {
+            field: "ON_ERR",
+            value: format!(
+                "not declared for the durable type {}, whose Reply is a Result",
+                self.settings.protocol.name()
+            ),
+            range: "`const ON_ERR: OnErr<Self::Reply> = OnErr::UNDO`, with which a call that replies with `Err` saves nothing, or \
+                `OnErr::KEEP`, with which it saves its changes, messages and timers",
+        })
+    }
+
     fn register(&self, handlers: Handlers) -> Handlers {
         let id = self.id();
         let service = (id.name.as_str(), id.version);
@@ -63,6 +80,7 @@ impl Service for DurableType {
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_wake);
+        let handlers = serve(handlers, service, &self.link, Host::on_check_id);
         let handlers = serve(handlers, service, &self.link, Host::on_list_ids);
         let handlers = serve(handlers, service, &self.link, Host::on_list_pending);
         let handlers = serve(handlers, service, &self.link, Host::on_discard);
@@ -80,6 +98,7 @@ impl Service for DurableType {
         let context = home.shared.context.clone();
         let host = Arc::new(Host::new(home, self.settings, self.behavior, self.store));
         let _ = self.link.set(Arc::downgrade(&host));
+        host.monitor.announce(&host.group());
         context.services.add_reporter(host.settings.protocol.service_id(), Arc::downgrade(&host));
         context.spawn(context.services.holders.track_future(host.clone().finish_on_departure()));
         context.spawn(async move {
@@ -103,6 +122,11 @@ impl Service for DurableType {
 impl Host {
     async fn on_withdraw(self: Arc<Self>, key: Key, Withdraw(id): Withdraw) {
         self.intake.withdraw(key, id);
+    }
+
+    async fn on_check_id(self: Arc<Self>, key: Key, check: IdCheck) -> Result<IdVerdict, String> {
+        self.check_store().await?;
+        self.sender.ids.judge(&self.monitor, StateId::of(self.name(), &key), &check).await
     }
 
     async fn keep_announcing(&self) {

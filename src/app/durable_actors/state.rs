@@ -9,10 +9,12 @@ use super::{
     behavior::Behavior,
     definition::Context,
     message_run::MessageRun,
+    outbox::SendError,
     record::{RecordedOutcome, Snapshot},
 };
 use crate::{
-    app::{key_actors::Payload, services::calls},
+    app::{cache::CacheError, key_actors::Payload, services::calls},
+    client::HandlerRun,
     core::services::{
         change::{Change, NewOutcome, RowSet, StateChange},
         commits::RowRead,
@@ -28,8 +30,14 @@ pub(super) struct Job {
     pub(super) span: Span,
 }
 
+/// The error of a [`Cause::Read`] that would change something.
+pub(super) const WOULD_CHANGE: &str = "a durable actor's handler cannot change another durable actor by a plain call, because that would \
+    stay if its own call is undone or repeated; send a message with `context.to`, or give the call a key with `once`";
+
 pub(super) enum Cause {
     Call,
+    /// A plain call from the handler of a durable actor.
+    Read,
     /// A call whose idempotency key has no outcome yet, with its encoded request.
     Once {
         key: String,
@@ -57,6 +65,11 @@ impl Cause {
             self.record(Ok(encoded), change);
         }
         Ok(())
+    }
+
+    pub(super) fn idempotency_key(&self) -> Option<&str> {
+        let Self::Once { key, .. } = self else { return None };
+        Some(key)
     }
 
     pub(super) fn message(&self) -> Option<(&Arc<MessageRun>, &RowRead)> {
@@ -92,12 +105,20 @@ impl State {
             None => behavior.decode(self.snapshot.state())?,
         };
         let handled = behavior.handle(&mut value, request, context).await;
-        let reply = handled.inspect_err(|error| context.outbox().remember_causes(error))?;
+        let reply = handled.inspect_err(|error| note_causes(error, &context.run))?;
         if context.is_refused() {
             return refusal(behavior, reply, cause, context);
         }
+        if matches!(cause, Cause::Read) {
+            let has_rows = !context.outbox().is_empty() || context.is_deleted.load(Relaxed);
+            if has_rows || behavior.update(&mut self.snapshot.clone(), &value).map_err(unencodable)?.is_some() {
+                return Err(WOULD_CHANGE.into());
+            }
+            self.value = Some(value);
+            return Ok((reply, Change::default()));
+        }
         let rows = context.outbox().finish();
-        let mut change = rows.await.inspect_err(|error| context.outbox().remember(error))?;
+        let mut change = rows.await.inspect_err(|error| error.note_in(&context.run))?;
         if let Some((run, RowRead { rows: RowSet::Queue(queue), .. })) = cause.message() {
             change.consumed.insert(queue.clone(), vec![run.id]);
         }
@@ -107,9 +128,7 @@ impl State {
             change.state = StateChange::Delete;
             return Ok((reply, change));
         }
-        let record = behavior
-            .update(&mut self.snapshot, &value)
-            .map_err(|error| format!("the state cannot be encoded: {error}"))?;
+        let record = behavior.update(&mut self.snapshot, &value).map_err(unencodable)?;
         self.value = Some(value);
         change.state = record.map_or(StateChange::Keep, StateChange::Save);
         Ok((reply, change))
@@ -144,11 +163,29 @@ fn refusal(
     }
     // A typed refusal does not show whether it wraps that error.
     if matches!(cause, Cause::Once { .. })
-        && let Some(error) = context.outbox().passing_error()
+        && let Some(error) = context.run.last_temporary_error()
     {
         return Err(error.into());
     }
     let mut change = Change::default();
     cause.record_reply(behavior, &reply, &mut change)?;
     Ok((reply, change))
+}
+
+/// Notes the temporary causes of `error`. It may come from a task or a value in which the run was not known.
+fn note_causes(error: &anyhow::Error, run: &HandlerRun) {
+    for cause in error.chain() {
+        if let Some(cause) = cause.downcast_ref::<SendError>() {
+            cause.note_in(run);
+        } else if matches!(
+            cause.downcast_ref(),
+            Some(CacheError::Loader { .. } | CacheError::Timeout(_) | CacheError::NotRunning(_))
+        ) {
+            run.note_temporary(&cause);
+        }
+    }
+}
+
+fn unencodable(error: String) -> String {
+    format!("the state cannot be encoded: {error}")
 }

@@ -111,8 +111,10 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Replaces the record of `id`, which is no actor, and returns the former one. Hosts notice a second cluster by that. The write
-    /// need not be durable, and should wait for nothing. The default stores nothing. A wrapper has to pass this on.
+    /// Replaces the record of `id`, which is no actor, and returns the former one. The write need not be durable, and should wait for
+    /// nothing. The default stores nothing. A wrapper has to pass this on.
+    ///
+    /// Hosts keep a second cluster out by that, and by one state for each type, whose `actor` is `datad-gossip/clusters`.
     ///
     /// # Errors
     /// The database cannot be written. That has no other effect.

@@ -11,6 +11,7 @@
 //! | `fields` | which fields a value's type knows |
 //! | `needed` | which of them a reader must know |
 //! | `paths` | which field of a message a reader has dropped |
+//! | `id_shape` | the fields of an actor's id |
 //! | `size` | the memory of a decoded value |
 //! | `maps` | the maps within encoded bytes |
 //! | `walk` | the serializer that reports the parts of a value |
@@ -18,6 +19,7 @@
 pub(crate) mod digest;
 pub(crate) mod fields;
 mod format;
+pub(crate) mod id_shape;
 pub(crate) mod json;
 mod maps;
 pub(crate) mod message;

@@ -16,7 +16,7 @@ use crate::{client::Client, key::Key};
 /// The surroundings of an actor's method. The [`Context`](crate::durable_actors::Context) of a durable actor derefs to this, so a
 /// method that takes it works under both attributes.
 pub struct ActorContext {
-    client: Client,
+    pub(crate) client: Client,
     pub(crate) key: Key,
     resources: Arc<http::Extensions>,
     /// Whether the client has been used. A durable actor then does not handle the call again.

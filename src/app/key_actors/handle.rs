@@ -35,9 +35,16 @@ impl Client {
             client: self,
             key,
             idempotency_key: None,
+            reader: None,
             classify: |_| ReplyKind::Final,
         };
-        route.ask(Payload::new(request)).await.map(Payload::downcast)
+        route.ask(Payload::new(request)).await.map(Payload::downcast).inspect_err(|it| self.note_unanswered(it))
+    }
+
+    fn note_unanswered(&self, unanswered: &Unanswered) {
+        if let Some(run) = self.handler_run().filter(|_| !unanswered.may_have_acted) {
+            run.note_temporary(&unanswered.error);
+        }
     }
 }
 

@@ -38,6 +38,8 @@ pub(crate) enum Order<R = Payload> {
     Call(Terms, R),
     /// Like `Call`, for a durable actor and with an idempotency key.
     Once(Terms, String, R),
+    /// Like `Call`, for a durable actor, which refuses it if it would change anything.
+    Read(Terms, R),
 }
 
 /// What a caller sends beside its request. A host of durable actors would take a further field for a part of the request that it drops.
@@ -126,6 +128,7 @@ impl<R> Order<R> {
             Self::Deliver(request) => Order::Deliver(convert(request)),
             Self::Call(terms, request) => Order::Call(terms, convert(request)),
             Self::Once(terms, key, request) => Order::Once(terms, key, convert(request)),
+            Self::Read(terms, request) => Order::Read(terms, convert(request)),
         }
     }
 
@@ -137,6 +140,7 @@ impl<R> Order<R> {
             Self::Deliver(request) => Order::Deliver(request),
             Self::Call(terms, request) => Order::Call(*terms, request),
             Self::Once(terms, key, request) => Order::Once(*terms, key.clone(), request),
+            Self::Read(terms, request) => Order::Read(*terms, request),
         }
     }
 }
@@ -210,6 +214,8 @@ mod tests {
         assert_eq!(serde_json::to_string(&Outcome::<u8>::Withdrawn).unwrap(), r#""Withdrawn""#);
         let once = Order::Once(Terms { id: CallId(1), version: 2, confirms: true }, "k".to_owned(), 7);
         assert_eq!(serde_json::to_string(&once).unwrap(), r#"{"Once":[{"id":1,"version":2,"confirms":true},"k",7]}"#);
+        let read = Order::Read(Terms { id: CallId(1), version: 2, confirms: true }, 7);
+        assert_eq!(serde_json::to_string(&read).unwrap(), r#"{"Read":[{"id":1,"version":2,"confirms":true},7]}"#);
         assert_eq!(encode(&Withdraw(CallId(7))), &b"\x07"[..]);
     }
 

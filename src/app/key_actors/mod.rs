@@ -19,6 +19,7 @@
 //! | `messages` | the messages to an instance's host |
 //! | `route`, `attempt` | routes requests to an instance |
 //! | `intake` | limits, withdraws and answers the calls at a host |
+//! | `id` | turns the id of an actor into its key |
 //! | `host` | the local keys of one actor type |
 //! | `service` | registers an actor type, and handles its messages |
 //! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
@@ -41,6 +42,7 @@ mod driver;
 mod handle;
 mod host;
 mod hosting;
+mod id;
 mod instance;
 mod intake;
 mod legacy;
@@ -60,14 +62,16 @@ pub use self::{
     actor::{Activation, KeyActor},
     context::ActorContext,
     handle::KeyActorHandle,
+    id::IdType,
 };
 pub(crate) use self::{
     attempt::{Unanswered, group},
+    id::key_of,
     intake::{Admission, Intake, Outcomes, Wishes, only},
     messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Offer, Order, Outcome, Release, Terms, Withdraw},
     payload::Payload,
     policy::Policy,
     protocol::Protocol,
-    route::{ReplyKind, Route},
+    route::{ReplyKind, Route, check_type},
     service::ActorType,
 };

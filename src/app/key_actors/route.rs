@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     app::services::{Retry, deadlock, spans},
-    client::{Client, MessageError},
+    client::{Client, HandlerRun, MessageError},
     core::{
         membership::{Capability, MemberState},
         services::{Group, reach::Unreachable},
@@ -43,6 +43,8 @@ pub(crate) struct Route<'a> {
     pub(crate) key: &'a Key,
     /// With one, a call to a durable actor is repeated until its outcome is known.
     pub(crate) idempotency_key: Option<&'a str>,
+    /// The handler that makes this call, if it may only read.
+    pub(crate) reader: Option<&'a HandlerRun>,
     pub(crate) classify: fn(&Payload) -> ReplyKind,
 }
 
@@ -132,12 +134,15 @@ impl Route<'_> {
         while !expiring.is_cancelled() {
             let group = attempt::group(self.protocol, self.client);
             let Some(node) = group.hosts(self.key).next() else {
-                self.check_type(&group)?;
-                note(
-                    attempts,
-                    &shared.context.name,
-                    AttemptError::Refused(format!("no node hosts {}", self.protocol.name())),
-                );
+                check_type(self.client, self.protocol, &group, self.key)?;
+                let has_other_store = group.participants.iter().any(|it| group.stores.differs(&it.node));
+                let cause = if has_other_store {
+                    ", because the running ones have another store than its last host"
+                } else {
+                    ""
+                };
+                let reason = format!("no node hosts {}{cause}", self.protocol.name());
+                note(attempts, &shared.context.name, AttemptError::Refused(reason));
                 retry.pause(shared).await;
                 continue;
             };
@@ -210,7 +215,15 @@ impl Route<'_> {
         let is_legacy = delivery.group.legacy.contains(delivery.node);
         let confirms = delivery.has_window() || (deadlock::is_in_task() && !is_legacy);
         let version = self.protocol.durable_version.unwrap_or(self.protocol.version());
+        let is_guarded = delivery.group.view.supports(delivery.node, Capability::GUARDS);
+        if let Some(reader) = self.reader.filter(|_| !is_guarded) {
+            // Release 0.7.0 takes it as any other call.
+            reader.begin_change();
+        }
         match (id, self.idempotency_key) {
+            (Some(id), None) if is_guarded && self.reader.is_some() => {
+                Order::Read(Terms { id, version, confirms }, request)
+            }
             (Some(id), Some(key)) => Order::Once(Terms { id, version, confirms }, key.to_owned(), request),
             (Some(id), None) => Order::Call(Terms { id, version, confirms }, request),
             (None, _) if confirms => Order::Deliver(request),
@@ -270,32 +283,32 @@ impl Route<'_> {
             _ => Ok(sent),
         }
     }
+}
 
-    /// Fails if no member has this actor type, counting those that may be restarting.
-    fn check_type(&self, group: &Group) -> Result<(), MessageError> {
-        let view = &group.view;
-        let id = self.protocol.service_id();
-        let present = view.members().filter(|it| {
-            it.state.is_alive()
-                || (it.is_disposable() && it.state == MemberState::Left)
-                || view.ring().nodes().contains(&it.name)
-        });
-        let mut hosts = present.filter(|member| !member.observer);
-        if group.is(view.me(), MemberState::Joining)
-            || hosts.any(|host| host.is_legacy_host() || host.services().any(|other| other == (&id.name, id.version)))
-        {
-            return Ok(());
-        }
-        let Some(member) = view.alive().find(|member| !member.observer) else {
-            let reason = self.client.shared().lifecycle.why_not_joined(view);
-            let attempt = |reason| Attempt::new(view.me().clone(), AttemptError::Refused(reason));
-            return reason.map_or(Ok(()), |reason| Err(failed(self.key, vec![attempt(reason)])));
-        };
-        let known: Vec<_> = member.services().map(|(name, version)| format!("{name}/{version}")).collect();
-        let node = member.name.clone();
-        let known = format!("[{}]", known.join(" "));
-        Err(MessageError::Unknown { node, message: self.protocol.orders.path(), known })
+/// Fails if no member has this actor type, counting those that may be restarting.
+pub(crate) fn check_type(client: &Client, protocol: &Protocol, group: &Group, key: &Key) -> Result<(), MessageError> {
+    let view = &group.view;
+    let id = protocol.service_id();
+    let present = view.members().filter(|it| {
+        it.state.is_alive()
+            || (it.is_disposable() && it.state == MemberState::Left)
+            || view.ring().nodes().contains(&it.name)
+    });
+    let mut hosts = present.filter(|member| !member.observer);
+    if group.is(view.me(), MemberState::Joining)
+        || hosts.any(|host| host.is_legacy_host() || host.services().any(|other| other == (&id.name, id.version)))
+    {
+        return Ok(());
     }
+    let Some(member) = view.alive().find(|member| !member.observer) else {
+        let reason = client.shared().lifecycle.why_not_joined(view);
+        let attempt = |reason| Attempt::new(view.me().clone(), AttemptError::Refused(reason));
+        return reason.map_or(Ok(()), |reason| Err(failed(key, vec![attempt(reason)])));
+    };
+    let known: Vec<_> = member.services().map(|(name, version)| format!("{name}/{version}")).collect();
+    let node = member.name.clone();
+    let known = format!("[{}]", known.join(" "));
+    Err(MessageError::Unknown { node, message: protocol.orders.path(), known })
 }
 
 fn note(attempts: &mut Vec<Attempt>, node: &NodeName, error: AttemptError) {

@@ -100,7 +100,7 @@ impl Host {
             Order::Ask(request) => (request, Wishes { id: None, confirms: false }),
             Order::Deliver(request) => (request, Wishes { id: None, confirms: true }),
             Order::Call(terms, request) => (request, Wishes { id: Some(terms.id), confirms: terms.confirms }),
-            Order::Once(..) => return only(Err("the actor is not durable".into())),
+            Order::Once(..) | Order::Read(..) => return only(Err("the actor is not durable".into())),
             Order::GiveUp(to) => return async move { Ok(self.on_give_up(&key, to).await) }.into_stream().boxed(),
             Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
         };

@@ -13,7 +13,7 @@ use super::{
     error::CallError,
     reply::{MethodError, Refusal, Reply},
 };
-use crate::app::durable_actors::DurableHandle;
+use crate::app::durable_actors::{DurableHandle, Repetition};
 
 /// The handle of either kind of actor.
 pub trait Callee: Clone + Send + 'static {
@@ -22,8 +22,8 @@ pub trait Callee: Clone + Send + 'static {
     /// An enum with the reply of each method.
     type Reply: Reply;
 
-    /// Sends `request`. Only a durable actor gets an idempotency key.
-    fn send(self, request: Self::Request, idempotency_key: Option<String>) -> PendingReply<Self::Reply>;
+    /// Sends `request`. Only a durable actor regards `repetition`.
+    fn send(self, request: Self::Request, repetition: Repetition) -> PendingReply<Self::Reply>;
 }
 
 pub(super) type PendingReply<R> = BoxFuture<'static, Result<R, CallError>>;
@@ -34,7 +34,7 @@ pub(super) type PendingReply<R> = BoxFuture<'static, Result<R, CallError>>;
 #[must_use = "a call is sent only when it is awaited"]
 pub struct Call<Handle: Callee, T, E = Infallible> {
     unsent: Option<(Handle, Handle::Request)>,
-    idempotency_key: Option<String>,
+    repetition: Repetition,
     pending: Option<PendingReply<Handle::Reply>>,
     decode_refusal: fn(&Refusal) -> Result<E, String>,
     /// Returns `None` for the reply of another method.
@@ -48,7 +48,13 @@ pub fn call<Handle: Callee, T, E>(
     decode_refusal: fn(&Refusal) -> Result<E, String>,
     unwrap_value: fn(Handle::Reply) -> Option<T>,
 ) -> Call<Handle, T, E> {
-    Call { unsent: Some((handle.clone(), request)), idempotency_key: None, pending: None, decode_refusal, unwrap_value }
+    Call {
+        unsent: Some((handle.clone(), request)),
+        repetition: Repetition::Unsafe,
+        pending: None,
+        decode_refusal,
+        unwrap_value,
+    }
 }
 
 impl<D, T, E> Call<DurableHandle<D>, T, E>
@@ -62,7 +68,20 @@ where
     /// The call has been polled.
     pub fn once(mut self, key: impl AsRef<str>) -> Self {
         assert!(self.unsent.is_some(), "a call gets its idempotency key before it is sent");
-        self.idempotency_key = Some(key.as_ref().to_owned());
+        self.repetition = Repetition::Once(key.as_ref().to_owned());
+        self
+    }
+
+    /// Lets the handler of a durable actor change this one, as to stream words into a room. The change stays if the handler's own call
+    /// is undone, and is made again if that is repeated. A call with an idempotency key needs no such mark.
+    ///
+    /// # Panics
+    /// The call has been polled.
+    pub fn repeatable(mut self) -> Self {
+        assert!(self.unsent.is_some(), "a call is marked before it is sent");
+        if matches!(self.repetition, Repetition::Unsafe) {
+            self.repetition = Repetition::Safe;
+        }
         self
     }
 }
@@ -73,7 +92,7 @@ impl<Handle: Callee, T, E> Future for Call<Handle, T, E> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let call = self.get_mut();
         if let Some((handle, request)) = call.unsent.take() {
-            call.pending = Some(handle.send(request, call.idempotency_key.take()));
+            call.pending = Some(handle.send(request, std::mem::take(&mut call.repetition)));
         }
         let pending = call.pending.as_mut().expect("it has just been sent");
         let reply = ready!(pending.as_mut().poll(cx)).map_err(CallError::widen)?;

@@ -8,7 +8,7 @@ use super::{
     call::{Callee, PendingReply},
     reply::{MethodError, Reply},
 };
-use crate::app::durable_actors::{Context, Durable, DurableHandle, SendError};
+use crate::app::durable_actors::{Context, Durable, DurableHandle, Repetition, SendError};
 
 /// A durable type whose methods can be messages and timers. The attribute [`durable`](crate::durable) implements it.
 #[diagnostic::on_unimplemented(
@@ -73,8 +73,8 @@ impl<D: Durable<Reply: Reply>> Callee for DurableHandle<D> {
     type Request = D::Request;
     type Reply = D::Reply;
 
-    fn send(self, request: D::Request, idempotency_key: Option<String>) -> PendingReply<D::Reply> {
-        Box::pin(async move { Ok(self.call(idempotency_key.as_deref(), request).await?) })
+    fn send(self, request: D::Request, repetition: Repetition) -> PendingReply<D::Reply> {
+        Box::pin(async move { Ok(self.call(repetition, request).await?) })
     }
 }
 

@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     app::{
-        durable_actors::{InspectError, key_of},
+        durable_actors::{InspectError, Repetition},
         inspect::ActorInfo,
-        key_actors::{Activation, ActorContext, ActorType, KeyActor, Payload, Policy},
+        key_actors::{Activation, ActorContext, ActorType, IdType, KeyActor, Payload, Policy, key_of},
     },
     client::Client,
     key::Key,
@@ -41,7 +41,7 @@ pub trait InMemory: Default + Send + 'static {
     /// over count, but are always taken. An instance takes about 16 KiB beside its state, so the default stands for 800 MiB.
     const INSTANCES_MAX: usize = 50_000;
     /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](Key::escape).
-    type Id: Serialize + ?Sized;
+    type Id: IdType + ?Sized;
     #[doc(hidden)]
     type Request: Serialize + DeserializeOwned + Send + 'static;
     #[doc(hidden)]
@@ -126,7 +126,7 @@ impl Client {
     /// Returns a handle to the actor of type `A` with this id. `A::at` returns one that has the type's methods, and so does `into`.
     #[must_use]
     pub fn in_memory<A: InMemory>(&self, id: &A::Id) -> InMemoryHandle<A> {
-        InMemoryHandle { client: self.clone(), key: key_of(id), actor: PhantomData }
+        InMemoryHandle { client: self.clone(), key: key_of(self, A::NAME, id).map(|(key, _)| key), actor: PhantomData }
     }
 }
 
@@ -145,7 +145,7 @@ impl<A: InMemory> Callee for InMemoryHandle<A> {
     type Request = A::Request;
     type Reply = A::Reply;
 
-    fn send(self, request: A::Request, _: Option<String>) -> PendingReply<A::Reply> {
+    fn send(self, request: A::Request, _: Repetition) -> PendingReply<A::Reply> {
         Box::pin(async move {
             let key = self.key.map_err(CallError::NotApplied)?;
             self.client.ask_actor::<Hosted<A>>(&key, request).await.map_err(CallError::of_key_actor)

@@ -26,5 +26,5 @@ pub(crate) use self::isolated::describe;
 pub(crate) use self::{
     isolated::{is_panic, isolated},
     retry::Retry,
-    service::{CurrentGroup, Home, Service},
+    service::{CurrentGroup, Home, Service, StoreSettings},
 };

@@ -1,12 +1,13 @@
 //! The interface between a node and its services.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use ractor::ActorCell;
 
 use super::deadlock;
 use crate::{
+    config::ConfigError,
     core::{
         membership::{Absence, ServiceId},
         services::Group,
@@ -21,6 +22,10 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An actor type or a cache that was given to a node's builder.
 pub(crate) trait Service: Send + Sync {
     fn id(&self) -> ServiceId;
+    /// Fails if its definition is incomplete.
+    fn check(&self) -> Result<(), ConfigError> {
+        Ok(())
+    }
     /// Adds the handlers for the calls of other nodes.
     fn register(&self, handlers: Handlers) -> Handlers;
     /// Starts the service. It ends with the node.
@@ -35,11 +40,21 @@ pub(crate) struct Home {
     pub(crate) supervisor: ActorCell,
     pub(crate) waits: Arc<deadlock::Waits>,
     pub(crate) handoff_timeout: Duration,
-    /// See [`NodeBuilder::shared_stores`](crate::NodeBuilder::shared_stores).
-    pub(crate) has_shared_stores: bool,
+    pub(crate) stores: StoreSettings,
     pub(crate) grace_period: Duration,
     /// The application's own values, each in an `Arc`.
     pub(crate) resources: Arc<http::Extensions>,
+}
+
+/// What decides whether a node may use the stores of its durable types.
+#[derive(Clone, Default)]
+pub(crate) struct StoreSettings {
+    /// See [`NodeBuilder::shared_stores`](crate::NodeBuilder::shared_stores).
+    pub(crate) are_shared: bool,
+    /// See [`NodeBuilder::replaces_store`](crate::NodeBuilder::replaces_store).
+    pub(crate) replaced: BTreeSet<u64>,
+    /// False if the node has made up its credentials, because it runs alone.
+    pub(crate) has_key: bool,
 }
 
 impl Home {

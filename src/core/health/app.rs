@@ -136,6 +136,18 @@ fn second_cluster(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Fi
         Some(cluster) => format!("another cluster, named {},", printable(cluster)),
         None => "another cluster, which has no name,".to_owned(),
     };
+    if second.is_senior {
+        let message = format!("{node} does not host {name}, because {cluster} has used this store for longer");
+        let advice =
+            "give this cluster a database of its own; if the other one has stopped for good, restart this node";
+        return Some(Finding {
+            severity: Severity::Error,
+            kind: "second_cluster",
+            node: Some(node.clone()),
+            message,
+            advice,
+        });
+    }
     let message = format!("{cluster} also hosts {name} on this store, such as on its node {}", printable(&second.node));
     let severity = if second.is_intended { Severity::Note } else { Severity::Warning };
     let advice = "it handles some of this cluster's messages and timers; give it a database of its own, \

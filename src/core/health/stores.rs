@@ -26,8 +26,11 @@ pub(super) fn diagnose(view: &View, cause: impl Fn(&NodeName, &str) -> Option<St
         let stores = Stores::new(reports.clone());
         for (name, report) in reports {
             if stores.differs(&name) {
-                let message = format!("{name} has another store for the actor type {actor} than its hosts");
-                let advice = "give all nodes the same database; until then, this one does not host the type";
+                let theirs = stores.preferred_to(&name, &report).map(|it| format!(", which have used {it:x}"));
+                let theirs = theirs.unwrap_or_default();
+                let message = format!("{name} has another store for the actor type {actor} than its hosts{theirs}");
+                let advice = "give all nodes the same database, or for a planned move name the old one in DATAD_REPLACES_STORE; \
+                    until then, this node does not host the type";
                 findings.push(error("store_differs", name, message, advice));
             } else if report.is_failing {
                 let cause = cause(&name, actor).unwrap_or_default();

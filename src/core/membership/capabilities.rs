@@ -57,6 +57,9 @@ impl Capability<'static> {
     pub(crate) const MESSAGES: Self = Self("messages");
     /// Parks the polls of those who watch a durable actor. Only a node with services announces it.
     pub(crate) const WATCHES: Self = Self("watches");
+    /// Refuses a handler's plain call that would change a durable actor, and compares ids with the stored ones. Only a node with
+    /// services announces it.
+    pub(crate) const GUARDS: Self = Self("guards");
     /// Understands the two that follow, and leaves an [absent](super::Absences) member out of its groups.
     pub(crate) const ABSENCES: Self = Self("absences");
     /// See [`Member::is_aside`](super::Member::is_aside). This changes while the node runs.

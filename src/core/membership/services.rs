@@ -52,6 +52,7 @@ impl Services {
             (Capability::STORES, has_current_services),
             (Capability::MESSAGES, has_current_services),
             (Capability::WATCHES, has_current_services),
+            (Capability::GUARDS, has_current_services),
             (Capability::ABSENCES, !self.is_previous_release),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());

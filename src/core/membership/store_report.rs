@@ -1,6 +1,7 @@
 //! What a member announces about the store of each durable actor type (pure).
 //!
-//! It is a capability such as `store:account:1f3a:ef`, with the hash of the store's identity in hex, and a letter for each flag.
+//! It is a capability such as `store:account:1f3a:ef`, with the hash of the store's identity in hex, and a letter for each flag. A
+//! rejected member appends the hash that it expects, as in `store:account:1f3a:r:77`.
 
 use super::view::Member;
 
@@ -9,18 +10,18 @@ use super::view::Member;
 pub(crate) struct StoreReport {
     pub(crate) identity: Option<u64>,
     pub(crate) rank: StoreRank,
+    /// The identity that it has been rejected for. It keeps that in force after the hosts have gone.
+    pub(crate) expected: Option<u64>,
     pub(crate) is_failing: bool,
     /// Whether it has the tables for messages. `None` until the store has answered.
     pub(crate) has_messages: Option<bool>,
 }
 
-/// How much a member's store counts when the stores of a type differ, the least first.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// What a member has found by comparing its store with those of the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum StoreRank {
     /// The hosts use another store, so the member does not host.
     Rejected,
-    /// Those hosts have recently left.
-    Provisional,
     /// The member has not compared its store yet.
     #[default]
     New,
@@ -28,8 +29,7 @@ pub(crate) enum StoreRank {
     Established,
 }
 
-const RANK_LETTERS: [(StoreRank, char); 3] =
-    [(StoreRank::Rejected, 'r'), (StoreRank::Provisional, 'p'), (StoreRank::Established, 'e')];
+const RANK_LETTERS: [(StoreRank, char); 2] = [(StoreRank::Rejected, 'r'), (StoreRank::Established, 'e')];
 
 impl StoreReport {
     pub(crate) fn capability(&self, actor: &str) -> String {
@@ -42,7 +42,8 @@ impl StoreReport {
             Some(false) => "n",
             None => "",
         };
-        format!("store:{actor}:{identity}:{rank}{failing}{messages}")
+        let expected = self.expected.map(|identity| format!(":{identity:x}")).unwrap_or_default();
+        format!("store:{actor}:{identity}:{rank}{failing}{messages}{expected}")
     }
 
     fn parse(capability: &str) -> Option<(&str, Self)> {
@@ -53,7 +54,8 @@ impl StoreReport {
         let rank =
             RANK_LETTERS.iter().find(|(_, letter)| flags.contains(*letter)).map_or(StoreRank::New, |(rank, _)| *rank);
         let has_messages = flags.contains(['m', 'n']).then(|| flags.contains('m'));
-        Some((actor, Self { identity, rank, is_failing: flags.contains('f'), has_messages }))
+        let expected = parts.next().and_then(|identity| u64::from_str_radix(identity, 16).ok());
+        Some((actor, Self { identity, rank, expected, is_failing: flags.contains('f'), has_messages }))
     }
 }
 
@@ -73,10 +75,16 @@ mod tests {
         let full = StoreReport {
             identity: Some(0x1f3a),
             rank: StoreRank::Established,
+            expected: None,
             is_failing: true,
             has_messages: Some(true),
         };
-        for (report, text) in [(full, "store:account:1f3a:efm"), (StoreReport::default(), "store:account::")] {
+        let rejected = StoreReport { rank: StoreRank::Rejected, expected: Some(0x77), ..full };
+        for (report, text) in [
+            (full, "store:account:1f3a:efm"),
+            (rejected, "store:account:1f3a:rfm:77"),
+            (StoreReport::default(), "store:account::"),
+        ] {
             assert_eq!(report.capability("account"), text);
             assert_eq!(StoreReport::parse(text), Some(("account", report)));
         }

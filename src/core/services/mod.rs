@@ -12,6 +12,7 @@
 //! | `attempts` | which attempts are recorded, so that a crash counts as their failure |
 //! | `watches` | when the watchers of a durable actor are answered, and when its store is read for them |
 //! | `reach` | whether a message can be delivered at all |
+//! | `seniority` | which of several clusters on one store hosts |
 //! | `stores` | which nodes have a store that may be used |
 //! | `neighbours` | whether a second cluster or an old snapshot uses that store too |
 //! | `rivalry` | what the hosts of durable actors do while some of them seem dead |
@@ -40,6 +41,7 @@ mod reload;
 pub(crate) mod report;
 mod retreat;
 mod rivalry;
+pub(crate) mod seniority;
 mod silence;
 pub(crate) mod statistics;
 mod stores;
@@ -56,5 +58,5 @@ pub(crate) use self::{
     retreat::{Handover, Retreat},
     rivalry::Rivalry,
     silence::{Silences, Testimony},
-    stores::{Rejection, StoreHealth, Stores},
+    stores::{StoreHealth, Stores},
 };

@@ -4,7 +4,7 @@
 //! One host of each cluster keeps swapping its [`Heartbeat`] into one row. What it gets back is a stranger's only if that has written
 //! since the last swap. A restored copy or a former deployment leaves one such record, while a second cluster keeps leaving new ones.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,12 @@ pub(crate) struct Heartbeat {
     pub(crate) incarnation: u64,
     /// Tells the heartbeats of one incarnation apart.
     pub(crate) number: u64,
+    /// See [`ClusterId::keys`](super::seniority::ClusterId::keys).
+    #[serde(default)]
+    pub(crate) keys: Option<BTreeSet<u64>>,
+    /// Whether its node only looks for other heartbeats, and does not host.
+    #[serde(default)]
+    pub(crate) is_watching: bool,
 }
 
 /// The transaction that keeps a database from removing dead rows.
@@ -65,7 +71,7 @@ pub(crate) struct Neighbours {
 impl Neighbours {
     /// Takes in the heartbeat that this host has replaced. A member that is cut off is no stranger.
     pub(crate) fn observe_heartbeat(&mut self, now: Duration, found: Heartbeat, view: &View) {
-        if view.member(&found.node).is_some_and(|member| member.incarnation == found.incarnation) {
+        if found.is_watching || view.member(&found.node).is_some_and(|member| member.incarnation == found.incarnation) {
             return;
         }
         let last = self.stranger.take().filter(|(_, seen)| now < *seen + SIGHTING_TTL);
@@ -80,7 +86,12 @@ impl Neighbours {
     pub(crate) fn second_cluster(&self, now: Duration, is_intended: bool) -> Option<SecondCluster> {
         let (heartbeat, seen) = self.stranger.as_ref().filter(|_| self.is_confirmed)?;
         let name = heartbeat.cluster.clone();
-        (now < *seen + SIGHTING_TTL).then(|| SecondCluster { name, node: heartbeat.node.to_string(), is_intended })
+        (now < *seen + SIGHTING_TTL).then(|| SecondCluster {
+            name,
+            node: heartbeat.node.to_string(),
+            is_intended,
+            is_senior: false,
+        })
     }
 
     pub(crate) fn observe_overdue_types(&mut self, now: Duration, types: Vec<(String, u64)>) {
@@ -131,7 +142,11 @@ mod tests {
         found.map(|(second, node, incarnation, number)| {
             let now = Duration::from_secs(second);
             let node = NodeName::new(node).unwrap();
-            neighbours.observe_heartbeat(now, Heartbeat { cluster: None, node, incarnation, number }, &view);
+            neighbours.observe_heartbeat(
+                now,
+                Heartbeat { cluster: None, node, incarnation, number, keys: None, is_watching: false },
+                &view,
+            );
             neighbours.second_cluster(now, false).is_some()
         })
     }

@@ -111,6 +111,8 @@ pub(crate) struct SecondCluster {
     pub(crate) node: String,
     /// Whether the reporting node has declared that.
     pub(crate) is_intended: bool,
+    /// Whether it keeps the reporting node from hosting. None of its hosts is named then.
+    pub(crate) is_senior: bool,
 }
 
 /// A transaction that keeps the store's database from removing dead rows.

@@ -1,12 +1,12 @@
 //! Decides which nodes may host a durable actor type, from what they report about their stores (pure).
 //!
 //! A node with another store would start every actor empty, so only one store is used at a time. The hosts that have been running keep
-//! it, however many nodes with another one join. Those take over only after all of them have left, as in a move to a new database.
+//! it, however many nodes with another one join. Those keep voting for it after the hosts have gone, so it ends only with a stop of all
+//! nodes, or with nodes that are told to replace it.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
 };
 
 use crate::{
@@ -16,21 +16,20 @@ use crate::{
 
 /// How many checks in a row a failing store has to pass. One that fails every other request would otherwise keep returning.
 const PASSES_TO_RECOVER: u8 = 3;
-/// How long a rejected node waits after the hosts have left, because they may only be restarting.
-const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
-/// How long new nodes with another store still outvote it after that.
-const PROVISIONAL_FOR: Duration = Duration::from_secs(300);
 
 /// The reports of the live participants of one type.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Stores(BTreeMap<NodeName, StoreReport>);
 
-/// What a node remembers of the hosts that have had another store.
-#[derive(Debug, Default)]
-pub(crate) struct Rejection {
-    hosts: BTreeSet<NodeName>,
-    /// When one of them was last alive or silent.
-    last_seen: Option<Duration>,
+/// How much a vote for a store counts, the most first. Any number of votes loses against one that counts more.
+#[derive(Debug, Clone, Copy)]
+enum Weight {
+    Host,
+    /// It has seen the hosts use this store.
+    Witness,
+    Newcomer,
+    /// It has been rejected for a store that it may replace.
+    Successor,
 }
 
 /// What a node has found out about its own store.
@@ -60,63 +59,63 @@ impl Stores {
 
     /// Like [`Stores::differs`], for a node whose current report is `own`.
     pub(crate) fn is_rejected(&self, node: &NodeName, own: &StoreReport) -> bool {
-        own.rank == StoreRank::Rejected || !self.outvoted_by(node, own).is_empty()
+        own.rank == StoreRank::Rejected || self.preferred_to(node, own).is_some()
     }
 
-    /// Lists the nodes whose store is used instead of that of `node`. An unknown identity excludes nobody.
-    fn outvoted_by(&self, node: &NodeName, own: &StoreReport) -> Vec<&NodeName> {
-        let others = self.0.iter().filter(|(other, _)| *other != node);
-        let is_same = |report: &StoreReport| report.identity.is_none() || report.identity == own.identity;
-        if own.identity.is_none() || others.clone().all(|(_, report)| is_same(report)) {
-            return Vec::new();
+    /// Returns the identity of the store that is used instead of that of `node`. An unknown identity excludes nobody.
+    pub(crate) fn preferred_to(&self, node: &NodeName, own: &StoreReport) -> Option<u64> {
+        let identity = own.identity?;
+        let votes = self.others(node).chain([own]).filter_map(vote);
+        if votes.clone().all(|(voted, _)| voted == identity) {
+            return None;
         }
-        let chosen = choose(others.clone().map(|(_, report)| report).chain([own]));
-        let winners = others.filter(|(_, report)| report.identity == chosen && chosen != own.identity);
-        winners.map(|(other, _)| other).collect()
+        choose(votes).filter(|chosen| *chosen != identity)
     }
 
-    fn is_established_elsewhere(&self, node: &NodeName, identity: Option<u64>) -> bool {
-        let mut others = self.0.iter().filter(|(other, _)| *other != node);
-        others.any(|(_, report)| report.rank == StoreRank::Established && report.identity == identity)
+    /// Returns the next report of `node`, which knows its cluster. `is_over` tells the stores that it no longer waits for.
+    pub(crate) fn compare(&self, node: &NodeName, own: StoreReport, is_over: impl Fn(u64) -> bool) -> StoreReport {
+        let own = StoreReport { expected: own.expected.filter(|identity| !is_over(*identity)), ..own };
+        let preferred = self.preferred_to(node, &own);
+        let rank = match (preferred, own.identity) {
+            (Some(_), _) => StoreRank::Rejected,
+            (None, Some(_)) => StoreRank::Established,
+            (None, None) => StoreRank::New,
+        };
+        StoreReport { rank, expected: preferred.filter(|identity| !is_over(*identity)), ..own }
+    }
+
+    /// Returns the identities of the stores of the other nodes.
+    pub(crate) fn identities_beside(&self, node: &NodeName) -> BTreeSet<u64> {
+        self.others(node).filter_map(|report| report.identity).collect()
+    }
+
+    /// Returns whether another node hosts from a store that has answered, and still does.
+    pub(crate) fn works_elsewhere(&self, node: &NodeName) -> bool {
+        self.others(node).any(|it| it.has_messages.is_some() && !it.is_failing && it.rank != StoreRank::Rejected)
+    }
+
+    fn others(&self, node: &NodeName) -> impl Iterator<Item = &StoreReport> + Clone {
+        self.0.iter().filter(move |(other, _)| *other != node).map(|(_, report)| report)
     }
 }
 
-/// Returns the identity with the most nodes of the highest rank, then of the next, and at last that with the lowest value.
-fn choose<'a>(reports: impl Iterator<Item = &'a StoreReport>) -> Option<u64> {
-    let mut votes = BTreeMap::<u64, [usize; 4]>::new();
-    for report in reports {
-        let Some(identity) = report.identity else { continue };
-        votes.entry(identity).or_default()[StoreRank::Established as usize - report.rank as usize] += 1;
-    }
-    votes.into_iter().max_by_key(|(identity, votes)| (*votes, Reverse(*identity))).map(|(identity, _)| identity)
+fn vote(report: &StoreReport) -> Option<(u64, Weight)> {
+    let identity = report.identity?;
+    Some(match (report.rank, report.expected) {
+        (StoreRank::Established, _) => (identity, Weight::Host),
+        (StoreRank::Rejected, Some(expected)) => (expected, Weight::Witness),
+        (StoreRank::New, _) => (identity, Weight::Newcomer),
+        (StoreRank::Rejected, None) => (identity, Weight::Successor),
+    })
 }
 
-impl Rejection {
-    /// Returns the next rank of `node`, which knows its cluster. `is_silent` tells the hosts that are gone without having left.
-    pub(crate) fn rank(
-        &mut self,
-        stores: &Stores,
-        node: &NodeName,
-        own: &StoreReport,
-        is_silent: impl Fn(&NodeName) -> bool,
-        now: Duration,
-    ) -> StoreRank {
-        let winners = stores.outvoted_by(node, own);
-        if winners.is_empty() && (own.identity.is_none() || stores.is_established_elsewhere(node, own.identity)) {
-            *self = Self::default();
-        }
-        self.hosts.retain(is_silent);
-        self.hosts.extend(winners.into_iter().cloned());
-        if !self.hosts.is_empty() {
-            self.last_seen = Some(now);
-        }
-        match self.last_seen {
-            Some(seen) if now < seen + TAKEOVER_DELAY => StoreRank::Rejected,
-            Some(seen) if now < seen + TAKEOVER_DELAY + PROVISIONAL_FOR => StoreRank::Provisional,
-            _ if own.identity.is_none() => StoreRank::New,
-            _ => StoreRank::Established,
-        }
+/// Returns the identity with the most votes of the highest weight, then of the next, and at last that with the lowest value.
+fn choose(votes: impl Iterator<Item = (u64, Weight)>) -> Option<u64> {
+    let mut counts = BTreeMap::<u64, [usize; 4]>::new();
+    for (identity, weight) in votes {
+        counts.entry(identity).or_default()[weight as usize] += 1;
     }
+    counts.into_iter().max_by_key(|(identity, counts)| (*counts, Reverse(*identity))).map(|(identity, _)| identity)
 }
 
 impl StoreHealth {
@@ -144,10 +143,9 @@ mod tests {
     fn differing(identities: &[i64]) -> Vec<bool> {
         let name = |number| NodeName::new(format!("n{number}")).unwrap();
         let report = |identity: i64| StoreReport {
-            has_messages: None,
             identity: Some(identity.unsigned_abs()).filter(|identity| *identity > 0),
             rank: if identity < 0 { StoreRank::Established } else { StoreRank::New },
-            is_failing: false,
+            ..StoreReport::default()
         };
         let stores = Stores::new(identities.iter().enumerate().map(|(number, it)| (name(number), report(*it))));
         (0..identities.len()).map(|number| stores.differs(&name(number))).collect()
@@ -165,26 +163,37 @@ mod tests {
         assert_eq!(differing(&[-2, -1]), [true, false]);
     }
 
+    fn report(identity: u64, rank: StoreRank, expected: Option<u64>) -> StoreReport {
+        StoreReport { identity: Some(identity), rank, expected, ..StoreReport::default() }
+    }
+
+    /// Returns the next report of a node that sees `other`. It may replace the store 9, whose hosts have left.
+    fn next(own: StoreReport, other: Option<StoreReport>) -> StoreReport {
+        let [me, name] = ["me", "other"].map(|name| NodeName::new(name).unwrap());
+        Stores::new(other.map(|other| (name, other))).compare(&me, own, |identity| identity == 9)
+    }
+
     #[test]
-    fn a_rejected_node_takes_over_only_after_the_hosts_have_left_and_stops_if_they_return() {
-        let [me, host] = ["me", "host"].map(|name| NodeName::new(name).unwrap());
-        let report = |identity, rank| StoreReport { identity: Some(identity), rank, ..StoreReport::default() };
-        let mut own = report(1, StoreRank::New);
-        let mut rejection = Rejection::default();
-        let steps = [
-            (0, Some(report(2, StoreRank::Established)), false, StoreRank::Rejected),
-            (500, None, true, StoreRank::Rejected),
-            (510, None, false, StoreRank::Rejected),
-            (520, None, false, StoreRank::Provisional),
-            (530, Some(report(2, StoreRank::New)), false, StoreRank::Rejected),
-            (900, None, false, StoreRank::Established),
-            (910, Some(report(2, StoreRank::New)), false, StoreRank::Established),
-        ];
-        for (second, theirs, is_silent, expected) in steps {
-            let stores = Stores::new(theirs.map(|theirs| (host.clone(), theirs)));
-            own.rank = rejection.rank(&stores, &me, &own, |_| is_silent, Duration::from_secs(second));
-            assert_eq!(own.rank, expected, "at {second}");
+    fn a_rejection_outlasts_the_hosts_and_passes_on_to_later_nodes() {
+        let rejected = next(report(1, StoreRank::New, None), Some(report(2, StoreRank::Established, None)));
+        assert_eq!(rejected, report(1, StoreRank::Rejected, Some(2)));
+        assert_eq!(next(rejected, None), rejected);
+        for identity in [1, 3] {
+            let later = next(report(identity, StoreRank::New, None), Some(rejected));
+            assert_eq!(later, report(identity, StoreRank::Rejected, Some(2)));
         }
+        assert_eq!(next(report(2, StoreRank::New, None), Some(rejected)).rank, StoreRank::Established);
+    }
+
+    #[test]
+    fn a_rejection_ends_if_the_hosts_turn_out_to_have_this_store_or_theirs_is_replaced() {
+        let established = report(1, StoreRank::Established, None);
+        assert_eq!(next(report(1, StoreRank::Rejected, Some(2)), Some(established)), established);
+        let successor = report(1, StoreRank::Rejected, Some(9));
+        assert_eq!(next(successor, None), established);
+        let waiting = next(successor, Some(successor));
+        assert_eq!(waiting, report(1, StoreRank::Rejected, None));
+        assert_eq!(next(waiting, Some(waiting)), established);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::{
     any::{Any, TypeId},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -10,10 +10,11 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    app::encoding::id_shape::IdShape,
     core::{
         membership::{Absences, Capability, ServiceId, Services, StoreReport},
         services::{Group, report::AppReport},
@@ -30,6 +31,7 @@ pub(crate) const REPORT_SLICE_ACTORS: usize = 1_024;
 const QUEUED_REQUESTS_MAX: usize = 128;
 const QUEUED_PER_ACTOR_MAX: usize = 32;
 const WATCH_REQUESTS_MAX: usize = 32;
+const ID_VARIANTS: usize = 2_048;
 
 /// What this node's streams of a durable actor share, by its type's name, its key and the Rust type of its state.
 type Subscriptions = BTreeMap<(&'static str, Key, TypeId), Weak<dyn Any + Send + Sync>>;
@@ -61,11 +63,17 @@ pub(crate) struct ServiceState {
     pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
     /// Limits the requests for watched states that cannot be parked, since each counts as a call at its host.
     pub(crate) watch_requests: Semaphore,
+    /// Hashes of recent ids that are enums, each with that of its variant.
+    pub(crate) id_variants: Box<[AtomicU64]>,
+    /// The shapes of ids that the stored ones allow, by durable type.
+    pub(crate) allowed_ids: Mutex<BTreeMap<&'static str, BTreeSet<IdShape>>>,
     subscriptions: Mutex<Subscriptions>,
     absences: Mutex<Absences>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
     stores: Mutex<BTreeMap<&'static str, StoreReport>>,
     reporters: Mutex<BTreeMap<ServiceId, Weak<dyn Reporter>>>,
+    /// What each durable type waits for before this node may get clients. Unlike other causes, these can return.
+    pub(crate) store_obstacles: watch::Sender<BTreeMap<&'static str, String>>,
 }
 
 /// A cache or an actor type, as operators see it.
@@ -92,12 +100,15 @@ impl Default for ServiceState {
             call_ids: OnceLock::new(),
             stores: Mutex::default(),
             reporters: Mutex::default(),
+            store_obstacles: watch::Sender::default(),
             actor_calls: Arc::new(Semaphore::new(ACTOR_CALLS_MAX)),
             is_hosting: AtomicBool::new(true),
             is_newcomer: AtomicBool::new(false),
             idle_types: Mutex::default(),
             actor_groups: Mutex::default(),
             watch_requests: Semaphore::new(WATCH_REQUESTS_MAX),
+            id_variants: std::iter::repeat_with(AtomicU64::default).take(ID_VARIANTS).collect(),
+            allowed_ids: Mutex::default(),
             subscriptions: Mutex::default(),
             absences: Mutex::default(),
             caches: Mutex::default(),

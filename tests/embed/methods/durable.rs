@@ -5,7 +5,7 @@ use std::time::Duration;
 use datad_gossip::{
     CallError::{self, Handler, KeyReused, NotApplied, Refused},
     Durable, durable,
-    durable_actors::{Context, MemoryStore},
+    durable_actors::{Context, MemoryStore, OnErr},
 };
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -161,6 +161,7 @@ enum Request {
 
 impl Durable for Plain {
     const NAME: &str = "plain";
+    const ON_ERR: OnErr<Self::Reply> = OnErr::KEEP;
     type Id = u64;
     type Request = Request;
     type Reply = Result<i64, Overdrawn>;
@@ -196,6 +197,40 @@ async fn a_result_as_the_reply_of_the_trait_is_saved_unless_the_handler_refuses(
     assert_eq!(account.ask_once("key", add(-30)).await, Ok(Err(Overdrawn { by: 30 })));
     assert_eq!(account.ask(Request::Add { amount: -70, refuses: false }).await, Ok(Err(Overdrawn { by: 30 })));
     assert_eq!(account.ask(add(31)).await, Ok(Ok(1)));
+}
+
+/// Adds an amount, and replies with `Err` if that leaves it negative.
+macro_rules! overdrawable {
+    ($name:ident $($declaration:tt)*) => {
+        #[derive(Default, Serialize, Deserialize)]
+        struct $name(i64);
+
+        impl Durable for $name {
+            const NAME: &str = "overdrawable";
+            $($declaration)*
+            type Id = u64;
+            type Request = i64;
+            type Reply = Result<i64, ()>;
+
+            async fn handle(&mut self, amount: i64, _: &Context) -> anyhow::Result<Self::Reply> {
+                self.0 += amount;
+                Ok(if self.0 < 0 { Err(()) } else { Ok(self.0) })
+            }
+        }
+    };
+}
+
+overdrawable!(Undeclared);
+overdrawable!(Undoing const ON_ERR: OnErr<Self::Reply> = OnErr::UNDO;);
+
+#[tokio::test]
+async fn a_result_as_the_reply_has_to_say_what_an_err_does() {
+    let setup = |_, node: datad_gossip::NodeBuilder| node.durable::<Undeclared>(MemoryStore::default());
+    let error = datad_gossip::testing::Cluster::start(1, setup).await.unwrap_err().to_string();
+    assert!(["overdrawable", "OnErr::UNDO", "OnErr::KEEP"].iter().all(|part| error.contains(part)), "{error}");
+    let cluster = host::<Undoing>(MemoryStore::default()).await;
+    let account = cluster.client(0).durable::<Undoing>(&1);
+    assert_eq!([account.ask(-30).await, account.ask(5).await], [Ok(Err(())), Ok(Ok(5))]);
 }
 
 #[tokio::test]

@@ -13,22 +13,24 @@ use futures::{
     Stream, StreamExt,
     stream::{self, BoxStream},
 };
+use tokio::time::Instant;
 
 use super::{
     ask::Target,
     error::WatchError,
-    subscription::{AnyState, Item, StateCodec, Subscriber},
+    subscription::{AnyState, Item, SILENCE_MAX, StateCodec, Subscriber},
 };
 use crate::{
     app::{
         durable_actors::{
             definition::{Durable, protocol},
             handle::DurableHandle,
+            id_check::{IdCheck, IdError},
             record::OldState,
         },
         encoding::digest::is_equivalent,
         key_actors::Protocol,
-        services::deadlock,
+        services::{Retry, deadlock},
     },
     client::Client,
     key::Key,
@@ -53,7 +55,7 @@ impl<D: Durable + Sync> DurableHandle<D> {
     pub fn watch(&self) -> Watch<D> {
         let codec = StateCodec { type_id: TypeId::of::<D>(), decode: decode::<D>, is_same: is_same::<D> };
         Watch {
-            items: subscribe(&self.client, protocol::<D>(), &self.key, codec),
+            items: subscribe(&self.client, protocol::<D>(), &self.key, self.id_check.clone(), codec),
             handle: self.clone(),
             is_refused: false,
         }
@@ -102,6 +104,7 @@ fn subscribe(
     client: &Client,
     protocol: &'static Protocol,
     key: &Result<Key, String>,
+    id_check: Option<IdCheck>,
     codec: StateCodec,
 ) -> BoxStream<'static, Item> {
     let key = match key {
@@ -109,9 +112,47 @@ fn subscribe(
         Err(reason) => return stream::iter([Err(WatchError::Invalid(reason.clone()))]).boxed(),
     };
     let target = Target { client: client.clone(), protocol, key };
-    let subscribed = stream::once(async move { Subscriber::join(target, codec) });
-    let items = |subscriber| stream::unfold(subscriber, async |mut it: Subscriber| Some((it.next().await?, it)));
-    subscribed.flat_map(items).boxed()
+    stream::unfold(Stage::Unjoined(target, id_check), move |stage| stage.next(codec)).boxed()
+}
+
+/// How far a stream has come.
+enum Stage {
+    Unjoined(Target, Option<IdCheck>),
+    Joined(Subscriber),
+    Ended,
+}
+
+impl Stage {
+    async fn next(self, codec: StateCodec) -> Option<(Item, Self)> {
+        let mut subscriber = match self {
+            Self::Unjoined(target, None) => Subscriber::join(target, codec),
+            Self::Unjoined(target, Some(check)) => {
+                let stop = &target.client.shared().context.stop;
+                match stop.run_until_cancelled(check_id(&target, &check)).await? {
+                    Ok(()) => Subscriber::join(target, codec),
+                    Err(error) if error.can_pass() => return Some((Err(error), Self::Unjoined(target, Some(check)))),
+                    Err(error) => return Some((Err(error), Self::Ended)),
+                }
+            }
+            Self::Joined(subscriber) => subscriber,
+            Self::Ended => return None,
+        };
+        Some((subscriber.next().await?, Self::Joined(subscriber)))
+    }
+}
+
+/// Compares the id with the stored ones, for as long as a stream may be silent.
+async fn check_id(target: &Target, check: &IdCheck) -> Result<(), WatchError> {
+    let deadline = Instant::now() + SILENCE_MAX;
+    let mut retry = Retry::default();
+    loop {
+        match check.at_host(&target.client, target.protocol, &target.key).await {
+            Ok(()) => return Ok(()),
+            Err(IdError::Unchecked(_)) if Instant::now() < deadline => retry.pause(target.client.shared()).await,
+            Err(error @ IdError::Unchecked(_)) => return Err(WatchError::Unconfirmed(error.to_string())),
+            Err(error @ IdError::Changed { .. }) => return Err(WatchError::Invalid(error.to_string())),
+        }
+    }
 }
 
 /// Decodes a state as a load does, but drops the fields that `D` lacks.

@@ -30,7 +30,7 @@ use crate::{
     core::services::watches::{ANSWER_INTERVAL, CHECK_INTERVAL, Question},
 };
 
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// A poll that has had no answer for this long after its time is sent again.
 const ANSWER_GRACE: Duration = Duration::from_secs(5);
 /// A hot actor sends each node at most 100 states a second.

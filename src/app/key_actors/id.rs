@@ -1,0 +1,84 @@
+//! Turns the id of an actor of either kind into its key, and refuses ids whose JSON does not tell their actors apart.
+
+use std::{
+    any::type_name,
+    hash::BuildHasher,
+    mem::{Discriminant, discriminant},
+    sync::atomic::Ordering::Relaxed,
+};
+
+use foldhash::quality::FixedState;
+use serde::Serialize;
+
+use crate::{
+    app::encoding::id_shape::{self, IdShape},
+    client::Client,
+    key::Key,
+};
+
+/// The type of an actor's ids: `str`, a slice, or any sized type that is `Serialize`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is the id of an actor, so it must implement `Serialize`",
+    note = "add `#[derive(serde::Serialize)]` to it"
+)]
+pub trait IdType: Serialize {
+    /// Returns a hash of its variant, if it is an enum. A serializer does not see that of an untagged one.
+    #[doc(hidden)]
+    fn variant_hash(&self) -> Option<u32> {
+        None
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Serialize> IdType for T {
+    fn variant_hash(&self) -> Option<u32> {
+        // Other types have a discriminant of one byte. So has an enum with `repr(u8)`, which goes unchecked.
+        let is_enum = size_of::<Discriminant<T>>() > 1 && !type_name::<T>().starts_with("alloc::borrow::Cow<");
+        is_enum.then(|| FixedState::default().hash_one(discriminant(self)) as u32)
+    }
+}
+
+impl IdType for str {}
+
+impl IdType for std::path::Path {}
+
+impl<T: Serialize> IdType for [T] {}
+
+/// Returns the key of the actor with this id, and the id's shape if that has fields.
+pub(crate) fn key_of(
+    client: &Client,
+    actor: &'static str,
+    id: &(impl IdType + ?Sized),
+) -> Result<(Key, Option<IdShape>), String> {
+    let json = serde_json::to_string(id).map_err(|error| unusable(&error))?;
+    let key = Key::escape(&json).map_err(|error| unusable(&error))?;
+    let variant = id.variant_hash();
+    if let Some(variant) = variant {
+        check_variant(client, actor, &json, variant)?;
+    }
+    if !json.starts_with(['{', '[']) {
+        return Ok((key, None));
+    }
+    let shape = id_shape::of(&id, variant.is_some()).map_err(|error| unusable(&error))?;
+    Ok((key, shape))
+}
+
+/// Fails if this node has lately had the same JSON from another variant.
+fn check_variant(client: &Client, actor: &str, json: &str, variant: u32) -> Result<(), String> {
+    let slots = &client.shared().context.services.id_variants;
+    let hash = FixedState::default().hash_one((actor, json));
+    let slot = &slots[hash as usize % slots.len()];
+    let entry = hash & !0xffff | u64::from(variant & 0xffff);
+    let former = slot.load(Relaxed);
+    if former >> 16 == entry >> 16 && former != entry {
+        return Err(unusable(&format!(
+            "two variants of its enum have the JSON {json}, so they would share one actor; do not make the enum untagged"
+        )));
+    }
+    slot.store(entry, Relaxed);
+    Ok(())
+}
+
+fn unusable(reason: &dyn std::fmt::Display) -> String {
+    format!("the id cannot be used: {reason}")
+}
