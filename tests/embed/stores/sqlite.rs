@@ -1,6 +1,6 @@
 //! The store in a SQLite file.
 
-use std::{pin::pin, process::Command};
+use std::{fs::Permissions, os::unix::fs::PermissionsExt, pin::pin, process::Command};
 
 use datad_gossip::{
     durable_actors::{SqliteStore, Store},
@@ -27,6 +27,22 @@ async fn stores_that_open_one_file_together_share_its_states_and_its_identity() 
     std::fs::copy(&file, &copy).unwrap();
     assert_ne!(SqliteStore::open(&copy).await.unwrap().identity().await.unwrap(), identity);
     store_suite(stores[0].clone()).await.unwrap();
+}
+
+#[tokio::test]
+async fn new_files_are_private_and_an_existing_one_keeps_its_mode() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    std::os::unix::fs::symlink("target", path("link")).unwrap();
+    std::fs::write(path("shared"), "").unwrap();
+    std::fs::set_permissions(path("shared"), Permissions::from_mode(0o660)).unwrap();
+    for (opened, name, mode) in [("new", "new", 0o600), ("link", "target", 0o600), ("shared", "shared", 0o660)] {
+        let _store = SqliteStore::open(path(opened)).await.unwrap();
+        for suffix in ["", "-wal", "-shm"] {
+            let file = path(&format!("{name}{suffix}"));
+            assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode, "{file:?}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -82,6 +98,7 @@ async fn a_bad_path_or_a_foreign_file_is_refused_and_left_unchanged() {
     assert_fails(SqliteStore::open(folder.path().join("missing/db")).await, "missing/db: its folder does not exist");
     assert_fails(SqliteStore::open(":memory:").await, "name a file");
     assert_fails(SqliteStore::open("").await, "name a file");
+    assert_fails(SqliteStore::open("file:states.db").await, "name a file");
 
     let text = folder.path().join("text");
     std::fs::write(&text, "some notes\n").unwrap();

@@ -83,7 +83,7 @@ struct WriteCall {
 }
 
 impl SqliteStore {
-    /// Opens the file at `path`, and creates it if necessary. Its folder must exist.
+    /// Opens the file at `path`, and creates it with mode 0600 if necessary. Its folder must exist.
     ///
     /// # Errors
     /// The file cannot be created or written, is no SQLite database, or is the database of something else.
@@ -101,6 +101,9 @@ impl SqliteStore {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             ensure!(folder.is_dir(), "its folder does not exist; create that first");
         }
+        ensure!(!has_special_meaning(path), "SQLite takes that for a URI or a temporary database; name a file");
+        #[cfg(unix)]
+        create_private(path)?;
         let mut writer = connect(path)?;
         prepare_file(&mut writer)?;
         ensure!(!is_read_only(&mut writer)?, "it is read-only; check its permissions");
@@ -208,6 +211,25 @@ impl Store for SqliteStore {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn has_special_meaning(path: &Path) -> bool {
+    let name = path.as_os_str().as_encoded_bytes();
+    name.is_empty() || name == b":memory:" || name.starts_with(b"file:")
+}
+
+/// Creates a missing file that only its owner can open. SQLite gives the `-wal` and `-shm` files the same mode.
+#[cfg(unix)]
+fn create_private(path: &Path) -> std::io::Result<()> {
+    use std::{fs::File, os::unix::fs::OpenOptionsExt, sync::Mutex};
+
+    // Closing a file releases all locks of the process on it. So no other store may connect between the creation and the close.
+    static CREATION: Mutex<()> = Mutex::new(());
+    let _guard = CREATION.lock().expect("no panic under this lock");
+    if !path.try_exists()? {
+        File::options().append(true).create(true).mode(0o600).open(path)?;
+    }
+    Ok(())
 }
 
 #[allow(unused_mut, reason = "older versions of rusqlite need no `mut`")]
