@@ -391,8 +391,10 @@ build-times() {
   done
 }
 
-# The tests of the stores on the oldest and the newest PostgreSQL that the manual names, and three minutes without a standby.
+# The tests of the stores on the oldest and the newest PostgreSQL that the manual names, three minutes without a standby, and Pgpool-II.
 postgres() {
+  [ -x /usr/sbin/pgpool ] || missing+=(pgpool2)
+  install_missing
   build_tests
   # The server runs as nobody, who may not reach the checkout.
   local servers=/var/tmp/datad-postgres
@@ -401,7 +403,7 @@ postgres() {
       micromamba create --quiet --yes --always-copy --prefix "$servers/$version" --channel conda-forge "postgresql=$version"
     POSTGRES_PROGRAMS=$servers/$version/bin run_tests default -E 'binary(embed) & (test(/^stores::/) | test(postgres))'
   done
-  ignored_tests 'test(a_thousand_actors_leave_few_sessions)'
+  ignored_tests 'test(a_thousand_actors_leave_few_sessions) | test(behind_pgpool)'
 }
 
 # The suite for stores passes on SQLite beside sqlx. Its 0.8 needs the oldest rusqlite that we accept; tests/run has the newest.

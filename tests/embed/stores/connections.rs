@@ -11,14 +11,10 @@ use tokio::task::JoinSet;
 
 use super::{
     assert_not_applied, id, race_for_counters,
-    servers::{PgBouncer, Relay, blocked, client, count, database, pool},
+    servers::{PgBouncer, Relay, blocked, both_kinds, client, count, database, pool},
     stored,
 };
 use crate::{common::eventually, postgres::Postgres};
-
-async fn both_kinds(url: &str) -> [PostgresStore; 2] {
-    [PostgresStore::connect(url).await.unwrap(), PostgresStore::with_pool(pool(url)).await.unwrap()]
-}
 
 #[tokio::test]
 async fn stores_work_behind_pgbouncer_and_leave_no_session_state() {

@@ -5,7 +5,9 @@
 mod batches;
 mod connections;
 mod neighbours;
+mod pgpool;
 mod released;
+mod safety;
 pub(crate) mod servers;
 mod setup;
 mod sqlite;

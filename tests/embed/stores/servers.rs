@@ -9,9 +9,12 @@ use std::{
     },
 };
 
-use datad_gossip::durable_actors::deadpool_postgres::{
-    Manager, Pool,
-    tokio_postgres::{self, Client, NoTls},
+use datad_gossip::durable_actors::{
+    PostgresStore,
+    deadpool_postgres::{
+        Manager, Pool,
+        tokio_postgres::{self, Client, NoTls},
+    },
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -52,6 +55,11 @@ pub(super) async fn database(server: &Postgres, name: &str) -> String {
 
 pub(super) fn pool(url: &str) -> Pool {
     Pool::builder(Manager::new(url.parse().unwrap(), NoTls)).max_size(16).build().unwrap()
+}
+
+/// Returns a store with its own connections, and one on a pool.
+pub(super) async fn both_kinds(url: &str) -> [PostgresStore; 2] {
+    [PostgresStore::connect(url).await.unwrap(), PostgresStore::with_pool(pool(url)).await.unwrap()]
 }
 
 /// PgBouncer in transaction mode.

@@ -3,7 +3,7 @@
 use datad_gossip::durable_actors::{MessageStore, MessageSupport, OldState, PostgresStore, StateId, Store, Stored};
 
 use super::{
-    assert_conflict, assert_fails, assert_not_applied, id, probe,
+    assert_conflict, assert_fails, assert_not_applied, id, probe, safety,
     servers::{database, execute, pool},
 };
 use crate::{
@@ -30,6 +30,9 @@ async fn a_store_finds_or_creates_its_table() {
     identities_differ_between_tables(&server).await;
     rows_of_0_5_0_open_unchanged(&server).await;
     a_connection_limit_fails_no_call(&server).await;
+    safety::row_security_gives_an_error_instead_of_hiding_rows(&server).await;
+    safety::only_synchronous_commit_off_is_raised(&server).await;
+    safety::a_store_fails_while_its_message_tables_are_unusable(&server).await;
 
     execute(&url, "DROP TABLE datad_actors").await;
     assert!(lazy[0].load(&id(1)).await.is_err(), "a lost table must not look like empty states");

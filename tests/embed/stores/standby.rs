@@ -1,6 +1,6 @@
 //! Several hosts, standbys and a failover.
 
-use datad_gossip::durable_actors::{PostgresStore, Store};
+use datad_gossip::durable_actors::{MessageStore, PostgresStore, Store};
 use tokio::net::TcpListener;
 
 use super::{
@@ -27,12 +27,9 @@ async fn stores_use_only_the_primary_and_follow_a_failover() {
     let pooler = PgBouncer::start(&standby).await;
     for url in [standby.url(), pooler.url("postgres")] {
         assert_fails(PostgresStore::connect(&url).await, "standby");
-        let store = PostgresStore::with_pool(pool(&url)).await.unwrap();
-        for error in [store.load(&id("new")).await.unwrap_err(), store.version(&id("new")).await.unwrap_err()] {
-            assert!(error.to_string().contains("standby"), "{error}");
-        }
-        assert_not_applied(probe(&store).await, "read-only");
+        assert_fails(PostgresStore::with_pool(pool(&url)).await, "standby");
     }
+    a_store_refuses_a_server_that_becomes_a_standby(&primary, &standby).await;
 
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!(
@@ -55,4 +52,26 @@ async fn stores_use_only_the_primary_and_follow_a_failover() {
 
     let unrelated = Postgres::start();
     assert_ne!(PostgresStore::connect(&unrelated.url()).await.unwrap().identity().await.unwrap(), identity);
+}
+
+/// The pool's host is a link, which first leads to the primary.
+async fn a_store_refuses_a_server_that_becomes_a_standby(primary: &Postgres, standby: &Postgres) {
+    let link = primary.path().join("link");
+    std::os::unix::fs::symlink(primary.path(), &link).unwrap();
+    let pool = pool(&format!("host={} user=test dbname=postgres", link.display()));
+    let store = PostgresStore::with_pool(pool.clone()).await.unwrap();
+    std::fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink(standby.path(), &link).unwrap();
+    pool.retain(|_, _| false);
+    let errors = [
+        store.load(&id("replicated")).await.unwrap_err(),
+        store.version(&id("new")).await.unwrap_err(),
+        store.ids(&id(""), 1).await.unwrap_err(),
+        store.identity().await.unwrap_err(),
+        store.prepare().await.unwrap_err(),
+    ];
+    for error in errors {
+        assert!(error.to_string().contains("standby"), "{error}");
+    }
+    assert_not_applied(probe(&store).await, "read-only");
 }

@@ -1,6 +1,6 @@
 //! `sslmode` and the files of TLS, with certificates such as those in PostgreSQL's manual.
 
-use std::path::Path;
+use std::{path::Path, process::Command};
 
 use datad_gossip::durable_actors::{PostgresStore, Store};
 use tokio::net::TcpSocket;
@@ -37,7 +37,7 @@ hostssl all by_certificate 127.0.0.1/32 cert
 ";
 
 /// Options, and a part of the error if they must fail. Files are in the server's folder.
-const WITH_ANY_CERTIFICATE: [(&str, Option<&str>); 19] = [
+const WITH_ANY_CERTIFICATE: [(&str, Option<&str>); 23] = [
     ("sslmode=disable", Some("no pg_hba.conf entry")),
     ("sslmode=allow", None),
     ("", None),
@@ -47,6 +47,10 @@ const WITH_ANY_CERTIFICATE: [(&str, Option<&str>); 19] = [
     ("sslmode=verify-ca sslrootcert=./root.crt host=other.test", None),
     ("sslmode=verify-ca sslrootcert=./impostor.crt", Some("sslrootcert must have")),
     ("sslmode=verify-ca sslrootcert=./missing.crt", Some("missing.crt")),
+    ("sslmode=require sslrootcert=./missing.crt", Some("missing.crt")),
+    ("sslmode=require sslcert=./missing.crt", Some("missing.crt")),
+    ("user=plain sslmode=prefer sslrootcert=./missing.crt", Some("missing.crt")),
+    ("user=plain sslmode=allow sslrootcert=./missing.crt", Some("missing.crt")),
     ("sslmode=verify-full sslrootcert=./root.crt", None),
     ("sslmode=verify-full sslrootcert=./root.crt host=ignored.test", Some("host name")),
     ("sslrootcert=system", Some("certificate")),
@@ -94,6 +98,7 @@ async fn tls_options_work_as_in_libpq() {
         }
     }
     a_direct_connection_with_tls_prepares_its_statements(&server, port).await;
+    the_environment_applies(folder, port);
     PostgresStore::connect(&format!("{} sslmode=verify-full", server.url())).await.expect("a Unix socket has no TLS");
 }
 
@@ -104,6 +109,31 @@ async fn a_direct_connection_with_tls_prepares_its_statements(server: &Postgres,
     // In a shared session, the last command would be `COMMIT`.
     let executed = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'encrypted' AND query LIKE 'INSERT%'";
     assert!(count(&client(&server.url()).await, executed).await > 0);
+}
+
+fn the_environment_applies(folder: &Path, port: u16) {
+    let connect = |root: &str| {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--ignored", "--exact", "stores::tls::connecting_process"]).env_clear().env("HOME", folder);
+        command.env(
+            "TEST_URL",
+            format!("host=db.test hostaddr=127.0.0.1 port={port} dbname=postgres user=encrypted password=secret"),
+        );
+        let output = command.env("PGSSLMODE", "verify-full").env("PGSSLROOTCERT", folder.join(root)).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert!(connect("root.crt").contains("1 passed"));
+    assert!(connect("impostor.crt").contains("sslrootcert must have"));
+    std::fs::create_dir(folder.join(".postgresql")).unwrap();
+    std::fs::write(folder.join(".postgresql/root.crl"), "").unwrap();
+    assert!(connect("root.crt").contains("revocation list"));
+}
+
+#[tokio::test]
+#[ignore = "another test runs it as a child process"]
+async fn connecting_process() {
+    let Ok(url) = std::env::var("TEST_URL") else { return };
+    PostgresStore::connect(&url).await.unwrap();
 }
 
 async fn check(folder: &Path, port: u16, options: &str, cause: Option<&str>) {

@@ -11,7 +11,7 @@ use deadpool_postgres::tokio_postgres::Row;
 
 use super::{
     failure::Failure,
-    statements::{Request, Statement, WriteReply},
+    statements::{Request, Statement, WriteReply, durable_commit},
     values::{Parameters, bigint, malformed, number, value},
 };
 use crate::{
@@ -21,13 +21,13 @@ use crate::{
 
 /// `IS TRUE` keeps the planner from turning `IN` into a join, for which it would expect few rows. A semicolon follows the colon in ASCII.
 /// The lock timeout is that of a plain write.
-const COMMIT: Statement = Statement::write(
+const COMMIT: Statement = Statement::write(concat!(
     "WITH input (
         actors, ids, versions, states, keeps, sweeps, consumers, consumed, cancellers, cancelled,
         senders, to_actors, to_ids, queues, slots, ranks, messages, delays, bodies, recorders, keys, retentions, records,
-        now_ms, lock_timeout
+        now_ms, lock_timeout, synchronous_commit
     ) AS (SELECT $1, $2, $3, $4, $5, $6, $7, $8::uuid[], $9, $10, $11, $12, $13, $14, $15, $16, $17::uuid[], $18, $19, $20, $21, $22, $23,
-        floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint, set_config('lock_timeout', '50', true)),
+        floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint, set_config('lock_timeout', '50', true), ", durable_commit!(), "),
     call AS (
         SELECT call.* FROM input, unnest(actors, ids, versions, states, keeps, sweeps)
             WITH ORDINALITY AS call (actor, id, expected, state, keeps, sweeps, number)),
@@ -79,7 +79,7 @@ const COMMIT: Statement = Statement::write(
         WHERE is_held IS NULL AND (SELECT true FROM datad_messages WHERE message = taken.message) IS NULL
     UNION ALL SELECT 'length', slot, newest + 1 - (SELECT position FROM datad_messages
         WHERE actor = tail.actor AND id = tail.id AND queue = tail.queue ORDER BY position LIMIT 1) FROM tail WHERE newest > 0",
-);
+));
 
 /// A save with rows beside the state.
 #[derive(Clone)]

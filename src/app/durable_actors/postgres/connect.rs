@@ -17,6 +17,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 
 use super::{
+    primary::NO_LOAD_BALANCE,
     process_id::announced_process_id,
     session::{PrivateSession, column},
     settings::{Endpoint, Settings, TlsMode},
@@ -81,46 +82,23 @@ impl Connector {
 
     async fn connect_address(&self, mut config: Config, address: IpAddr) -> Result<OwnSession, String> {
         config.hostaddr(address);
+        // A file that cannot be read is an error in each mode with TLS, so that it never leads to a plain connection.
+        let tls = TlsConnector::load(&self.settings.tls);
         let client = match self.settings.tls.mode {
             TlsMode::Disable => open_plain(config).await.map_err(|error| describe(&error))?,
-            TlsMode::Allow => self.open_plain_first(config).await?,
-            TlsMode::Prefer => self.open_tls_first(config).await?,
-            TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => self.open_tls(config).await?,
+            TlsMode::Allow => open_plain_first(config, tls.await?).await?,
+            TlsMode::Prefer => open_tls_first(config, tls.await?).await?,
+            TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => open_tls(config, tls.await?).await?,
         };
         self.start_session(client).await
-    }
-
-    async fn open_tls(&self, config: Config) -> Result<ClientWrapper, String> {
-        let tls = TlsConnector::load(&self.settings.tls).await?;
-        open(config, SslMode::Require, tls).await.map_err(|error| describe(&error))
-    }
-
-    async fn open_plain_first(&self, config: Config) -> Result<ClientWrapper, String> {
-        let plain_cause = match open_plain(config.clone()).await {
-            Ok(client) => return Ok(client),
-            Err(error) if error.as_db_error().is_none() => return Err(describe(&error)),
-            Err(error) => describe(&error),
-        };
-        self.open_tls(config).await.map_err(|cause| format!("without TLS: {plain_cause}; with TLS: {cause}"))
-    }
-
-    async fn open_tls_first(&self, config: Config) -> Result<ClientWrapper, String> {
-        let tls_cause = match TlsConnector::load(&self.settings.tls).await {
-            Ok(tls) => match open(config.clone(), SslMode::Prefer, tls.clone()).await {
-                Ok(client) => return Ok(client),
-                Err(error) if !tls.was_used() => return Err(describe(&error)),
-                Err(error) => describe(&error),
-            },
-            Err(cause) => cause,
-        };
-        open_plain(config).await.map_err(|error| format!("with TLS: {tls_cause}; without TLS: {}", describe(&error)))
     }
 
     /// Checks that the server is the primary, and finds out whether a pooler stands in between.
     async fn start_session(&self, client: ClientWrapper) -> Result<OwnSession, String> {
         const SERVER: &str =
             "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool, pg_backend_pid()";
-        let messages = client.simple_query(SERVER).await.map_err(|error| describe(&error))?;
+        let messages = client.simple_query(&format!("{NO_LOAD_BALANCE} {SERVER}")).await;
+        let messages = messages.map_err(|error| describe(&error))?;
         if column(&messages, 0) != Some("f") {
             return Err("it is a standby; name the primary".to_owned());
         }
@@ -140,6 +118,28 @@ async fn resolve(endpoint: &Endpoint) -> Result<Vec<IpAddr>, String> {
     }
     let found = tokio::net::lookup_host((endpoint.host.as_str(), endpoint.port)).await;
     Ok(found.map_err(|error| error.to_string())?.map(|address| address.ip()).collect())
+}
+
+async fn open_tls(config: Config, tls: TlsConnector) -> Result<ClientWrapper, String> {
+    open(config, SslMode::Require, tls).await.map_err(|error| describe(&error))
+}
+
+async fn open_plain_first(config: Config, tls: TlsConnector) -> Result<ClientWrapper, String> {
+    let plain_cause = match open_plain(config.clone()).await {
+        Ok(client) => return Ok(client),
+        Err(error) if error.as_db_error().is_none() => return Err(describe(&error)),
+        Err(error) => describe(&error),
+    };
+    open_tls(config, tls).await.map_err(|cause| format!("without TLS: {plain_cause}; with TLS: {cause}"))
+}
+
+async fn open_tls_first(config: Config, tls: TlsConnector) -> Result<ClientWrapper, String> {
+    let tls_cause = match open(config.clone(), SslMode::Prefer, tls.clone()).await {
+        Ok(client) => return Ok(client),
+        Err(error) if !tls.was_used() => return Err(describe(&error)),
+        Err(error) => describe(&error),
+    };
+    open_plain(config).await.map_err(|error| format!("with TLS: {tls_cause}; without TLS: {}", describe(&error)))
 }
 
 async fn open_plain(config: Config) -> Result<ClientWrapper, tokio_postgres::Error> {

@@ -7,6 +7,8 @@ use deadpool_postgres::tokio_postgres::{
 
 use crate::app::services::describe;
 
+pub(super) const ROW_SECURITY_ADVICE: &str = "give the role BYPASSRLS, or disable row level security for the table";
+
 /// The failure of a statement. Only after `Unconfirmed` may it have changed anything.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum Failure {
@@ -40,7 +42,12 @@ impl Failure {
             && !error.code().code().starts_with("08")
             && *error.code() != SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN
         {
-            return Self::Rejected { code: error.code().clone(), message: error.message().to_owned() };
+            let mut message = error.message().to_owned();
+            // Its code is that of any missing privilege, and its text depends on the server's language.
+            if error.routine() == Some("check_enable_rls") {
+                message = format!("{message}; {ROW_SECURITY_ADVICE}");
+            }
+            return Self::Rejected { code: error.code().clone(), message };
         }
         Self::Unconfirmed(describe(error))
     }

@@ -1,6 +1,25 @@
-//! The options of libpq that the driver lacks. One is accepted if the store does what its value asks for anyway.
+//! The options and variables of libpq that the driver lacks. One is accepted if the store does what its value asks for anyway.
 
 use anyhow::ensure;
+
+/// The variables that can make a connection safer, each with the option for which it is the default. Those that choose the server, the
+/// role or the schema are not read: another program's `PGHOST` must not lead to another store.
+pub(super) const VARIABLES: &[(&str, &str)] = &[
+    ("PGCHANNELBINDING", "channel_binding"),
+    ("PGGSSENCMODE", "gssencmode"),
+    ("PGREQUIREAUTH", "require_auth"),
+    ("PGREQUIREPEER", "requirepeer"),
+    // A service can have any of the others.
+    ("PGSERVICE", "service"),
+    ("PGSSLCERT", "sslcert"),
+    ("PGSSLCERTMODE", "sslcertmode"),
+    ("PGSSLCRL", "sslcrl"),
+    ("PGSSLCRLDIR", "sslcrldir"),
+    ("PGSSLKEY", "sslkey"),
+    ("PGSSLMINPROTOCOLVERSION", "ssl_min_protocol_version"),
+    ("PGSSLMODE", "sslmode"),
+    ("PGSSLROOTCERT", "sslrootcert"),
+];
 
 /// Each option with the values that describe the store, in lower case. An empty value stands for libpq's default.
 const OPTIONS: &[(&str, &[&str])] = &[

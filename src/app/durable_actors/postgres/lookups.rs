@@ -16,23 +16,26 @@ use crate::{
     },
 };
 
-const HEAD: Statement = Statement::read(
-    "SELECT message::text, position, created_ms, due_ms, failures::bigint, error, body, number - 1, newest - oldest + 1
+/// An empty queue is searched only once.
+const HEAD: Statement = Statement::lookup(
+    "SELECT message::text, position, created_ms, due_ms, failures::bigint, error, body, number - 1, newest - oldest + 1,
+        oldest IS NOT NULL, pg_is_in_recovery()
     FROM unnest($1, $2, $3, $4) WITH ORDINALITY AS call (actor, id, queue, rows_max, number)
-    CROSS JOIN LATERAL (SELECT position, due_ms <= extract(epoch FROM now()) * 1000 FROM datad_messages
-        WHERE actor = call.actor AND id = call.id AND queue = call.queue ORDER BY position LIMIT 1) AS head (oldest, is_due)
-    CROSS JOIN LATERAL (SELECT position FROM datad_messages
-        WHERE actor = call.actor AND id = call.id AND queue = call.queue ORDER BY position DESC LIMIT 1) AS tail (newest)
+    LEFT JOIN LATERAL (SELECT position, due_ms <= extract(epoch FROM now()) * 1000 FROM datad_messages
+        WHERE actor = call.actor AND id = call.id AND queue = call.queue ORDER BY position LIMIT 1) AS head (oldest, is_due) ON true
+    LEFT JOIN LATERAL (SELECT position FROM datad_messages WHERE oldest IS NOT NULL
+        AND actor = call.actor AND id = call.id AND queue = call.queue ORDER BY position DESC LIMIT 1) AS tail (newest) ON true
     LEFT JOIN LATERAL (
         SELECT *, sum(octet_length(body)) OVER (ORDER BY position ROWS UNBOUNDED PRECEDING) - octet_length(body) AS bytes_before
         FROM datad_messages WHERE is_due AND actor = call.actor AND id = call.id AND queue = call.queue AND position >= oldest
         ORDER BY position LIMIT rows_max) AS stored ON bytes_before < $5",
 );
 
-const OUTCOME: Statement = Statement::read(
-    "SELECT number - 1, record FROM unnest($1, $2, $3) WITH ORDINALITY AS call (actor, id, key, number),
-    LATERAL (SELECT record, expires_ms FROM datad_outcomes WHERE actor = call.actor AND id = call.id AND key = call.key LIMIT 1) AS stored
-    WHERE expires_ms > extract(epoch FROM now()) * 1000",
+const OUTCOME: Statement = Statement::lookup(
+    "SELECT number - 1, record, expires_ms IS NOT NULL, pg_is_in_recovery()
+    FROM unnest($1, $2, $3) WITH ORDINALITY AS call (actor, id, key, number)
+    LEFT JOIN LATERAL (SELECT record, expires_ms FROM datad_outcomes WHERE actor = call.actor AND id = call.id AND key = call.key LIMIT 1)
+        AS stored ON expires_ms > extract(epoch FROM now()) * 1000",
 );
 
 #[derive(Clone)]

@@ -1,6 +1,4 @@
-//! The tables of messages and outcomes, and their statements that run too rarely to need batches.
-
-use std::sync::atomic::Ordering;
+//! The statements on messages and outcomes that run too rarely to need batches.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,9 +9,8 @@ use super::{
     attempts::{Rewrite, RewriteReply},
     check_id,
     commit::Commit,
-    failure::Failure,
     lookups::{ReadHead, ReadOutcome, stored_message},
-    statements::{Access, Argument, Script, Statement, WITHOUT_WAIT},
+    statements::{Access, Argument, Script, Statement, WITHOUT_WAIT, durable_commit},
     values::{number, value},
 };
 use crate::{
@@ -24,36 +21,6 @@ use crate::{
     },
     provider::BoxError,
 };
-
-/// The tables go beside `datad_actors`, whose identity stands for all three. The conditions of the indexes always hold: they only keep
-/// the planner from using those for other statements while the tables are small.
-const CREATE: Statement = Statement::write(
-    r#"DO $$ DECLARE own_path text := current_setting('search_path'); BEGIN
-    IF to_regclass('datad_messages') IS NULL OR to_regclass('datad_outcomes') IS NULL THEN
-        PERFORM pg_advisory_xact_lock(hashtext('datad_actors'));
-        PERFORM set_config('search_path', relnamespace::regnamespace::text, true) FROM pg_class WHERE oid = 'datad_actors'::regclass;
-        CREATE TABLE IF NOT EXISTS datad_messages (
-            actor text COLLATE "C", id text COLLATE "C", queue text COLLATE "C", position bigint, message uuid NOT NULL UNIQUE,
-            created_ms bigint NOT NULL, due_ms bigint NOT NULL, failures int NOT NULL DEFAULT 0, error text, body bytea NOT NULL,
-            PRIMARY KEY (actor, id, queue, position)
-        ) WITH (autovacuum_vacuum_scale_factor = 0.01);
-        CREATE INDEX IF NOT EXISTS datad_messages_due ON datad_messages (actor, due_ms, id, queue) WHERE due_ms >= 0;
-        CREATE TABLE IF NOT EXISTS datad_outcomes (
-            actor text COLLATE "C", id text COLLATE "C", key text COLLATE "C", expires_ms bigint NOT NULL, record bytea NOT NULL,
-            PRIMARY KEY (actor, id, key)
-        );
-        CREATE INDEX IF NOT EXISTS datad_outcomes_expiry ON datad_outcomes (actor, expires_ms) WHERE expires_ms >= 0;
-        PERFORM set_config('search_path', own_path, true);
-    END IF;
-    END $$"#,
-);
-
-/// Returns a table that is missing or lacks a privilege, the missing ones first.
-const FIND_LACK: Statement = Statement::read(
-    "SELECT name, privilege, to_regclass(name) IS NULL AS is_missing
-    FROM unnest('{datad_messages,datad_outcomes}'::text[]) AS name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege
-    WHERE has_table_privilege(to_regclass(name), privilege) IS NOT TRUE ORDER BY is_missing DESC LIMIT 1",
-);
 
 /// Makes a statement follow the index that has its order, whatever the statistics say.
 const BY_INDEX: &str = "enable_sort = off";
@@ -87,17 +54,20 @@ const POSTPONE: Statement = Statement {
     settings: &[WITHOUT_WAIT],
 };
 
-const DISCARD: Statement =
-    Statement::write("DELETE FROM datad_messages WHERE message = $1::uuid AND actor = $2 AND id = $3 RETURNING true");
+const DISCARD: Statement = Statement::write(concat!(
+    "DELETE FROM datad_messages WHERE message = $1::uuid AND actor = $2 AND id = $3 AND (SELECT ",
+    durable_commit!(),
+    ") IS NOT NULL RETURNING true"
+));
 
 /// The newest go first, so that what is delivered meanwhile has no gap.
 const DISCARD_MANY: Statement = Statement {
     settings: &[BY_INDEX],
-    ..Statement::write(
+    ..Statement::write(concat!(
         "DELETE FROM datad_messages WHERE message = ANY (ARRAY(
             SELECT message FROM datad_messages WHERE actor = $1 AND id = $2 ORDER BY queue DESC, position DESC LIMIT $3 FOR UPDATE))
-        RETURNING true",
-    )
+        AND (SELECT ", durable_commit!(), ") IS NOT NULL RETURNING true",
+    ))
 };
 
 const NOW: Statement = Statement::read("SELECT floor(extract(epoch FROM now()) * 1000)::bigint");
@@ -160,40 +130,13 @@ impl PostgresStore {
             RewriteReply::Locked => Err("another transaction has locked the row in datad_messages".into()),
         }
     }
-
-    /// Creates the tables if one is missing. Returns why they cannot be used.
-    async fn find_lack(&self) -> Result<Option<String>, BoxError> {
-        let mut lack = self.query(FIND_LACK, Vec::new()).await?.pop();
-        if let Some(row) = &lack
-            && value(row, 2)?
-        {
-            let table: &str = value(row, 0)?;
-            match self.ready().await?.updates.call(Script { statement: CREATE, arguments: Vec::new() }).await {
-                Ok(_) => {}
-                Err(Failure::Rejected { message, .. }) => {
-                    return Ok(Some(format!("the table {table} cannot be created ({message})")));
-                }
-                Err(failure) => return Err(failure.into()),
-            }
-            lack = self.query(FIND_LACK, Vec::new()).await?.pop();
-        }
-        let Some(row) = lack else { return Ok(None) };
-        let table: &str = value(&row, 0)?;
-        let privilege: &str = value(&row, 1)?;
-        Ok(Some(format!("the role lacks {privilege} on {table}")))
-    }
 }
 
 #[async_trait]
 impl MessageStore for PostgresStore {
     async fn prepare(&self) -> Result<MessageSupport, BoxError> {
-        if !self.0.has_message_tables.load(Ordering::Relaxed)
-            && let Some(reason) = self.find_lack().await?
-        {
-            return Ok(MessageSupport::Missing(format!("{reason}; docs/stores.md has the SQL for an administrator")));
-        }
-        self.0.has_message_tables.store(true, Ordering::Relaxed);
-        Ok(MessageSupport::Available)
+        let batchers = self.ready().await?;
+        self.0.message_tables.prepare(&batchers.describe_tables, &batchers.updates).await
     }
 
     async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {

@@ -18,12 +18,14 @@ mod lookups;
 mod messages;
 mod neighbours;
 mod pool;
+mod primary;
 mod process_id;
 mod queue;
 mod session;
 mod settings;
 mod standby;
 mod statements;
+mod tables;
 mod tls;
 mod values;
 
@@ -58,6 +60,7 @@ use self::{
         CreateTable, FIRST_READ_TIMEOUT, FindTable, Identify, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script,
         Write, WriteReply,
     },
+    tables::MessageTables,
 };
 use super::store::{Committed, MessageStore, OldestSnapshot, SaveError, StateId, Store, Stored};
 use crate::provider::BoxError;
@@ -71,8 +74,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A [`Store`] in the tables `datad_actors`, `datad_messages` and `datad_outcomes`, which it creates if necessary.
 /// Cheap to clone. It reconnects by itself.
 ///
-/// Concurrent calls share statements. It works behind PgBouncer in transaction mode, and never reads from a standby. Keep
-/// `synchronous_commit` on. `docs/stores.md` describes the URL, TLS, timeouts and grants.
+/// Concurrent calls share statements. It works behind Pgpool-II and behind PgBouncer in transaction mode, and never reads from a
+/// standby. `docs/stores.md` describes the URL, TLS, timeouts and grants.
 #[derive(Clone)]
 pub struct PostgresStore(Arc<Database>);
 
@@ -82,7 +85,7 @@ struct Database {
     search_path: Arc<OnceLock<SearchPath>>,
     /// Whether the role may not read the server's sessions. Each attempt would be an error in the server's log.
     is_activity_hidden: AtomicBool,
-    has_message_tables: AtomicBool,
+    message_tables: MessageTables,
     /// Tasks and sockets work only while their runtime runs, so each runtime has its own.
     batchers: Mutex<Vec<(runtime::Id, Arc<Batchers>)>>,
 }
@@ -99,6 +102,7 @@ struct Batchers {
     updates: Batcher<Script>,
     find_table: Batcher<FindTable>,
     create_table: Batcher<CreateTable>,
+    describe_tables: Batcher<Script>,
     neighbours: Batcher<Script>,
     identify: Batcher<Identify>,
 }
@@ -111,10 +115,10 @@ struct BatcherPair<R: Request> {
 
 impl PostgresStore {
     /// Connects with up to 16 connections. `url` is such as `postgres://user:password@host/database?sslmode=verify-full`, or
-    /// `host=... user=...`.
+    /// `host=... user=...`. Variables such as `PGSSLMODE` and `PGSSLROOTCERT` apply where it says nothing.
     ///
     /// # Errors
-    /// The URL is invalid, no primary server can be reached, or the table cannot be created.
+    /// The URL or such a variable is invalid, no primary server can be reached, or the table cannot be created.
     pub async fn connect(url: &str) -> anyhow::Result<Self> {
         let store = Self::connect_lazy(url)?;
         store.ensure_table().await?;
@@ -124,9 +128,10 @@ impl PostgresStore {
     /// Like [`connect`](Self::connect), but connects and creates the table at the first use, so the database may be down.
     ///
     /// # Errors
-    /// The URL is invalid.
+    /// The URL or a variable for TLS is invalid.
     pub fn connect_lazy(url: &str) -> anyhow::Result<Self> {
-        let settings = Settings::parse(url).context("the PostgreSQL connection string is invalid")?;
+        let settings = Settings::parse(url, |name| std::env::var_os(name));
+        let settings = settings.context("the PostgreSQL connection string is invalid")?;
         Ok(Self::new(ConnectionSource::Url(Arc::new(Connector::new(settings)))))
     }
 
@@ -151,7 +156,7 @@ impl PostgresStore {
             source,
             search_path: Arc::default(),
             is_activity_hidden: AtomicBool::new(false),
-            has_message_tables: AtomicBool::new(false),
+            message_tables: MessageTables::default(),
             batchers: Mutex::default(),
         }))
     }
@@ -270,6 +275,7 @@ impl Store for PostgresStore {
     }
 
     async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
+        self.0.message_tables.check_deletion().map_err(SaveError::NotApplied)?;
         self.write_state(id, expected, None).await
     }
 
@@ -326,6 +332,7 @@ impl Batchers {
             updates: Batcher::start(&scripts, 1),
             find_table: Batcher::start(&setup, usize::MAX),
             create_table: Batcher::start(&setup, usize::MAX),
+            describe_tables: Batcher::start(&setup, 1),
             neighbours: Batcher::start(&ConnectionShare::of_checks(&pool, &standby), 1),
             identify: Batcher::start(&setup, usize::MAX),
         }

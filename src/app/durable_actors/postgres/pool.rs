@@ -25,6 +25,7 @@ use tokio::{
 use super::{
     connect::{Connector, OwnSession},
     failure::Failure,
+    primary::check_proof,
     session::{SearchPath, run_in_transaction},
     statements::Statement,
     values::Parameters,
@@ -225,12 +226,14 @@ impl Connection {
         parameters: &Parameters<'_>,
         timeout: Duration,
     ) -> Result<Vec<Row>, Failure> {
-        if statement.settings.is_empty()
+        let rows = if statement.settings.is_empty()
             && let Some(Session::Own(OwnSession { client, private: Some(private) })) = &mut self.session
         {
-            return private.run(client, statement, parameters, timeout).await;
-        }
-        run_in_transaction(self.client(), self.pool.search_path.get(), statement, parameters, timeout).await
+            private.run(client, statement, parameters, timeout).await?
+        } else {
+            run_in_transaction(self.client(), self.pool.search_path.get(), statement, parameters, timeout).await?
+        };
+        if statement.access.is_read() { check_proof(rows) } else { Ok(rows) }
     }
 
     /// Keeps the connection for another statement.

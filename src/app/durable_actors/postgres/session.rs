@@ -5,7 +5,7 @@
 //! | private: a direct connection of the store | set once | one prepared statement, which commits by itself |
 //! | shared: behind a pooler, or from the application's pool | local to a transaction | `BEGIN`, the statement and `COMMIT`, pipelined |
 //!
-//! A private session needs no check for a standby, because a primary becomes one only by a restart.
+//! The settings are one message of several commands. Pgpool-II sends such a message to the primary, where the statement runs too.
 
 use std::time::Duration;
 
@@ -14,15 +14,11 @@ use deadpool_postgres::{
     tokio_postgres::{Client, Row, SimpleQueryMessage},
 };
 
-use super::{
-    failure::Failure,
-    statements::{Access, Statement},
-    values::Parameters,
-};
+use super::{failure::Failure, statements::Statement, values::Parameters};
 
 /// The plans must not depend on statistics: a bitmap scan would read and sort a whole queue, and JIT would compile each statement once
-/// any queue is long.
-const SETTINGS: [&str; 3] = ["enable_seqscan = off", "enable_bitmapscan = off", "jit = off"];
+/// any queue is long. Without `row_security`, a policy gives an error, instead of hiding rows and making their actors look empty.
+const SETTINGS: [&str; 4] = ["enable_seqscan = off", "enable_bitmapscan = off", "jit = off", "row_security = off"];
 /// A node that is paused between its statement and its `COMMIT` loses its row locks after this time.
 const IDLE_IN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -61,7 +57,7 @@ impl PrivateSession {
             client.batch_execute(&set_timeout(timeout)).await.map_err(|error| Failure::of(&error))?;
             self.statement_timeout = timeout;
         }
-        let prepared = client.prepare_typed_cached(statement.sql, &parameters.types()).await;
+        let prepared = client.prepare_typed_cached(&statement.text(), &parameters.types()).await;
         let prepared = prepared.map_err(|error| Failure::of(&error))?;
         let result = client.query(&prepared, &parameters.values()).await.map_err(|error| Failure::of(&error));
         // A changed table can make a prepared statement fail for good.
@@ -81,11 +77,12 @@ pub(super) async fn run_in_transaction(
     timeout: Duration,
 ) -> Result<Vec<Row>, Failure> {
     let preamble = preamble(statement, search_path, timeout);
+    let text = statement.text();
     let typed = Vec::from_iter(parameters.values().into_iter().zip(parameters.types()));
     // The driver sends each message when its future is first polled. After an error, `COMMIT` rolls back.
     let (begun, rows, committed) = futures::join!(
         client.simple_query(&preamble),
-        client.query_typed(statement.sql, &typed),
+        client.query_typed(&text, &typed),
         client.batch_execute("COMMIT")
     );
     let rows = rows.map_err(|error| Failure::of(begun.as_ref().err().unwrap_or(&error)));
@@ -93,7 +90,7 @@ pub(super) async fn run_in_transaction(
         return Err(Failure::of(&error));
     }
     let rows = rows?;
-    if statement.access == Access::Read {
+    if statement.access.is_read() {
         let begun = begun.map_err(|error| Failure::of(&error))?;
         if column(&begun, 0) != Some("f") {
             return Err(Failure::Standby);
@@ -110,8 +107,8 @@ pub(super) fn column(messages: &[SimpleQueryMessage], index: usize) -> Option<&s
     })
 }
 
-/// A read checks for a standby each time, because a pooler can change the server behind a connection. The check precedes the read's
-/// snapshot, so a promotion between the two is harmless.
+/// A pooler can change the server behind a connection, and a read's own proof follows its snapshot. So this check precedes it, for a
+/// standby that is promoted between those two.
 fn preamble(statement: &Statement, search_path: Option<&SearchPath>, timeout: Duration) -> String {
     let mut sql = format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};",
@@ -126,7 +123,7 @@ fn preamble(statement: &Statement, search_path: Option<&SearchPath>, timeout: Du
     if let Some(SearchPath(schemas)) = search_path {
         sql.push_str(&format!(" SET LOCAL search_path = {schemas};"));
     }
-    if statement.access == Access::Read {
+    if statement.access.is_read() {
         sql.push_str(" SELECT pg_is_in_recovery()");
     }
     sql

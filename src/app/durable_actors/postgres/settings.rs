@@ -1,9 +1,9 @@
-//! Parses a connection string in either of libpq's forms, a URL or `key=value` pairs.
+//! Parses a connection string in either of libpq's forms, a URL or `key=value` pairs, with defaults from libpq's variables.
 //!
 //! The driver's parser rejects most TLS options, and its hosts cannot be tried separately. So this one takes those, and passes the
 //! other options on. Errors never quote the string, because a mistake can move the password to any place in it.
 
-use std::{fmt, iter::Peekable, net::IpAddr, path::PathBuf, str::Chars};
+use std::{ffi::OsString, fmt, iter::Peekable, net::IpAddr, path::PathBuf, str::Chars};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use deadpool_postgres::tokio_postgres::Config;
@@ -33,7 +33,7 @@ pub(super) struct Endpoint {
     pub(super) port: u16,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct TlsSettings {
     pub(super) mode: TlsMode,
     pub(super) roots: TlsRoots,
@@ -64,70 +64,103 @@ pub(super) enum TlsRoots {
 /// Options in their order. A password need not be UTF-8.
 type Options = Vec<(String, Vec<u8>)>;
 
+/// The options so far.
+#[derive(Default)]
+struct Draft {
+    hosts: Vec<String>,
+    addresses: Vec<String>,
+    ports: Vec<String>,
+    password: Option<Vec<u8>>,
+    mode: Option<TlsMode>,
+    tls: TlsSettings,
+    needs_writable: bool,
+    /// Pairs for the driver.
+    others: String,
+    /// Whether the previous option was the password, of which the next one may be an unescaped part.
+    follows_password: bool,
+}
+
 impl Settings {
-    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+    /// Parses `text`. `variable` looks up the environment.
+    pub(super) fn parse(text: &str, variable: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Self> {
         let url = text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"));
         let options = match url {
             Some(url) => split_url(url)?,
             None => split_pairs(text)?,
         };
-        let mut hosts = Vec::new();
-        let mut addresses = Vec::new();
-        let mut ports = Vec::new();
-        let mut password = None;
-        let mut mode = None;
-        let mut tls = TlsSettings::default();
-        let mut needs_writable = false;
-        let mut others = String::new();
-        let mut follows_password = false;
-        for (key, value) in options {
-            if key == "password" {
-                password = Some(value);
-                follows_password = true;
-                continue;
+        let mut draft = Draft::default();
+        for &(name, key) in libpq::VARIABLES {
+            if options.iter().all(|(given, _)| given != key)
+                && let Some(value) = variable(name)
+            {
+                let result = draft.set(key, value.into_encoded_bytes());
+                result.with_context(|| format!("it takes {key} from the variable {name}"))?;
             }
-            let value = String::from_utf8(value).map_err(|_| anyhow!("a value is not UTF-8"))?;
-            let path = (!value.is_empty()).then(|| PathBuf::from(&value));
-            match key.as_str() {
-                "host" => hosts.extend(value.split(',').map(str::to_owned)),
-                "hostaddr" => addresses.extend(value.split(',').map(str::to_owned)),
-                "port" => ports.extend(value.split(',').map(str::to_owned)),
-                "sslmode" => mode = Some(parse_mode(&value)?),
-                "sslrootcert" if value == "system" => tls.roots = TlsRoots::System,
-                "sslrootcert" => tls.roots = path.map_or(TlsRoots::DefaultFile, TlsRoots::File),
-                "sslcert" => tls.certificate = path,
-                "sslkey" => tls.key = path,
-                "target_session_attrs" => match value.as_str() {
-                    "any" | "primary" => needs_writable = false,
-                    "read-write" => needs_writable = true,
-                    _ => bail!("target_session_attrs must be any, primary or read-write, because the store writes"),
-                },
-                "fallback_application_name" => {
-                    others.insert_str(0, &driver_option("application_name", &value, follows_password)?);
-                }
-                "keepalives_count" => others.push_str(&driver_option("keepalives_retries", &value, follows_password)?),
-                _ if libpq::accept(&key, &value)? => {}
-                _ => others.push_str(&driver_option(&key, &value, follows_password)?),
-            }
-            follows_password = false;
         }
+        // The predecessor of `PGSSLMODE`.
+        if variable("PGREQUIRESSL").is_some_and(|value| value.as_encoded_bytes().starts_with(b"1")) {
+            draft.mode.get_or_insert(TlsMode::Require);
+        }
+        for (key, value) in options {
+            draft.set(&key, value)?;
+            draft.follows_password = key == "password";
+        }
+        draft.finish()
+    }
+}
 
+impl Draft {
+    fn set(&mut self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
+        if key == "password" {
+            self.password = Some(value);
+            return Ok(());
+        }
+        let value = String::from_utf8(value).map_err(|_| anyhow!("a value is not UTF-8"))?;
+        let path = (!value.is_empty()).then(|| PathBuf::from(&value));
+        match key {
+            "host" => set_list(&mut self.hosts, key, &value)?,
+            "hostaddr" => set_list(&mut self.addresses, key, &value)?,
+            "port" => set_list(&mut self.ports, key, &value)?,
+            "sslmode" => self.mode = Some(parse_mode(&value)?),
+            "sslrootcert" if value == "system" => self.tls.roots = TlsRoots::System,
+            "sslrootcert" => self.tls.roots = path.map_or(TlsRoots::DefaultFile, TlsRoots::File),
+            "sslcert" => self.tls.certificate = path,
+            "sslkey" => self.tls.key = path,
+            "target_session_attrs" => match value.as_str() {
+                "any" | "primary" => self.needs_writable = false,
+                "read-write" => self.needs_writable = true,
+                _ => bail!("target_session_attrs must be any, primary or read-write, because the store writes"),
+            },
+            "fallback_application_name" => {
+                self.others.insert_str(0, &driver_option("application_name", &value, self.follows_password)?);
+            }
+            "keepalives_count" => {
+                self.others.push_str(&driver_option("keepalives_retries", &value, self.follows_password)?);
+            }
+            _ if libpq::accept(key, &value)? => {}
+            _ => self.others.push_str(&driver_option(key, &value, self.follows_password)?),
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> anyhow::Result<Settings> {
+        let mut tls = self.tls;
         if tls.roots == TlsRoots::System {
-            tls.mode = mode.unwrap_or(TlsMode::VerifyFull);
+            tls.mode = self.mode.unwrap_or(TlsMode::VerifyFull);
             ensure!(
                 tls.mode == TlsMode::VerifyFull,
-                "sslrootcert=system needs sslmode=verify-full, because anyone can get a certificate from a public CA"
+                "sslrootcert=system (or PGSSLROOTCERT) needs sslmode=verify-full, because anyone can get a certificate from a public CA"
             );
         } else {
-            tls.mode = mode.unwrap_or_default();
+            tls.mode = self.mode.unwrap_or_default();
         }
-        let mut config: Config = others.parse()?;
-        if let Some(password) = password {
+        let mut config: Config = self.others.parse()?;
+        if let Some(password) = self.password {
             config.password(password);
         }
-        let endpoints = endpoints(&hosts, &addresses, &ports)?;
-        needs_writable |= endpoints.len() > 1;
-        Ok(Self { config, endpoints, tls, needs_writable })
+        let endpoints = endpoints(&self.hosts, &self.addresses, &self.ports)?;
+        let needs_writable = self.needs_writable || endpoints.len() > 1;
+        Ok(Settings { config, endpoints, tls, needs_writable })
     }
 }
 
@@ -141,6 +174,17 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} port {}", self.host, self.port)
     }
+}
+
+/// Refuses a second value. libpq replaces the first by it and the driver adds it, so either guess could lead to the wrong server.
+fn set_list(list: &mut Vec<String>, key: &str, value: &str) -> anyhow::Result<()> {
+    let entries: Vec<_> = value.split(',').map(str::to_owned).collect();
+    ensure!(
+        list.is_empty() || *list == entries,
+        "it gives {key} twice; remove the one that is not meant, or separate several servers by commas"
+    );
+    *list = entries;
+    Ok(())
 }
 
 fn parse_mode(value: &str) -> anyhow::Result<TlsMode> {
@@ -212,13 +256,10 @@ fn split_url(url: &str) -> anyhow::Result<Options> {
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     ensure!(!authority.contains('@'), "write an @ in the user name or the password as %40");
     let hosts: Vec<_> = authority.split(',').map(split_host).collect::<anyhow::Result<_>>()?;
-    let has_ports = hosts.iter().any(|(_, port)| !port.is_empty());
-    for (host, port) in hosts {
-        if !host.is_empty() {
-            push("host", host);
-        }
-        if has_ports {
-            push("port", port);
+    let (names, ports): (Vec<_>, Vec<_>) = hosts.into_iter().unzip();
+    for (key, entries) in [("host", names), ("port", ports)] {
+        if entries.iter().any(|entry| !entry.is_empty()) {
+            push(key, &entries.join(","));
         }
     }
     if !database.is_empty() {
@@ -289,8 +330,18 @@ fn skip_whitespace(rest: &mut Peekable<Chars<'_>>) {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> anyhow::Result<Settings> {
+        parse_with(text, &[])
+    }
+
+    fn parse_with(text: &str, variables: &[(&str, &str)]) -> anyhow::Result<Settings> {
+        Settings::parse(text, |wanted| {
+            variables.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value.into())
+        })
+    }
+
     fn hosts(text: &str) -> Vec<String> {
-        Settings::parse(text).unwrap().endpoints.iter().map(ToString::to_string).collect()
+        parse(text).unwrap().endpoints.iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -300,7 +351,7 @@ mod tests {
             "postgresql://user@db?options=-c%20search_path%3Dx&password=a%26b",
             r"host=db user = 'a b' password='it\'s \\' dbname=x\ y options='-c a=b'",
         ] {
-            let mut config = Settings::parse(text).unwrap().config;
+            let mut config = parse(text).unwrap().config;
             let mut expected: Config = text.parse().unwrap();
             if expected.get_ports().is_empty() {
                 expected.port(DEFAULT_PORT);
@@ -311,7 +362,7 @@ mod tests {
 
     #[test]
     fn options_of_libpq_are_accepted_if_the_store_meets_them() {
-        let config = |options: &str| Settings::parse(&format!("postgres://u:p@a/db?{options}")).unwrap().config;
+        let config = |options: &str| parse(&format!("postgres://u:p@a/db?{options}")).unwrap().config;
         for (options, same) in [
             ("gssencmode=disable&client_encoding=UTF8&sslcompression=0&passfile=", ""),
             ("fallback_application_name=a&keepalives_count=3", "application_name=a&keepalives_retries=3"),
@@ -329,12 +380,56 @@ mod tests {
         assert_eq!(hosts("postgres:///db?host=/run/postgresql"), ["/run/postgresql port 5432"]);
         assert_eq!(hosts("postgres://%2Frun:7"), ["/run port 7"]);
         assert_eq!(hosts("hostaddr=127.0.0.1"), ["127.0.0.1 port 5432"]);
+        assert_eq!(hosts("postgres://:7/db?host=a"), ["a port 7"]);
+        assert_eq!(hosts("postgres://a:7/db?host=a&port=7"), ["a port 7"]);
+    }
+
+    #[test]
+    fn variables_apply_where_the_string_says_nothing() {
+        let variables = [
+            ("PGSSLMODE", "verify-ca"),
+            ("PGREQUIRESSL", "1"),
+            ("PGSSLROOTCERT", "ca"),
+            ("PGSSLCERT", "crt"),
+            ("PGSSLKEY", "key"),
+            ("PGCHANNELBINDING", "require"),
+            ("PGHOST", "b"),
+        ];
+        let own = "sslmode=disable sslrootcert='' sslcert=a sslkey=b channel_binding=disable";
+        for (options, variables, same) in [
+            ("", &variables[..], "sslmode=verify-ca sslrootcert=ca sslcert=crt sslkey=key channel_binding=require"),
+            (own, &variables, own),
+            ("", &[("PGREQUIRESSL", "1")], "sslmode=require"),
+            ("", &[("PGSSLROOTCERT", "system")], "sslrootcert=system"),
+            ("sslcrl=''", &[("PGSSLCRL", "list")], ""),
+        ] {
+            let found = parse_with(&format!("host=a {options}"), variables).unwrap();
+            let expected = parse(&format!("host=a {same}")).unwrap();
+            assert_eq!(found.tls, expected.tls, "{same}");
+            assert_eq!(found.config, expected.config, "{same}");
+            assert_eq!(found.endpoints, expected.endpoints, "{same}");
+        }
+    }
+
+    #[test]
+    fn a_variable_that_the_store_cannot_meet_is_refused() {
+        for (name, value) in [
+            ("PGSSLMODE", "on"),
+            ("PGSSLCRL", "list"),
+            ("PGSSLMINPROTOCOLVERSION", "TLSv1.3"),
+            ("PGGSSENCMODE", "require"),
+            ("PGREQUIREAUTH", "scram-sha-256"),
+            ("PGSERVICE", "shop"),
+        ] {
+            let error = format!("{:#}", parse_with("host=a", &[(name, value)]).err().unwrap());
+            assert!(error.contains(name), "{error}");
+        }
     }
 
     #[test]
     fn system_roots_imply_full_verification() {
-        assert_eq!(Settings::parse("host=a").unwrap().tls.mode, TlsMode::Prefer);
-        assert_eq!(Settings::parse("host=a sslrootcert=system").unwrap().tls.mode, TlsMode::VerifyFull);
+        assert_eq!(parse("host=a").unwrap().tls.mode, TlsMode::Prefer);
+        assert_eq!(parse("host=a sslrootcert=system").unwrap().tls.mode, TlsMode::VerifyFull);
     }
 
     #[test]
@@ -350,13 +445,16 @@ mod tests {
             ("host=a password=my secret", "key=value"),
             ("host=a password='secret", "closing quote"),
             ("host=a,b port=1,2,3 password=secret", "one for each host"),
+            ("postgres://u:secret@a/db?host=b", "host twice"),
+            ("host=a,b port=1 port=2", "port twice"),
+            ("hostaddr=127.0.0.1 hostaddr=127.0.0.2", "hostaddr twice"),
             ("host=a target_session_attrs=standby", "read-write"),
             ("password=secret", "no host"),
             ("host=a password=secret gssencmode=require", "gssencmode is supported only with"),
             ("host=a client_encoding=LATIN1", "client_encoding"),
             ("host=a sslpassword=secret", "sslpassword is not supported"),
         ] {
-            let error = format!("{:#}", Settings::parse(text).err().unwrap());
+            let error = format!("{:#}", parse(text).err().unwrap());
             assert!(error.contains(cause) && !error.contains("secret"), "{text}: {error}");
         }
     }

@@ -5,13 +5,14 @@
 //! The table is accessed only by correlated subqueries and `ON CONFLICT`, never by a join. That leaves the planner no choice but
 //! one index lookup for each row, whatever its statistics say.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
 use deadpool_postgres::tokio_postgres::Row;
 
 use super::{
     failure::Failure,
+    primary::{NO_LOAD_BALANCE, with_proof},
     values::{Parameters, bigint, malformed, number, value},
 };
 use crate::app::durable_actors::store::{StateId, Stored};
@@ -25,55 +26,65 @@ pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 /// For a write whose loss is harmless. It waits neither for the disk nor for a standby.
 pub(super) const WITHOUT_WAIT: &str = "synchronous_commit = off";
 
-const FIND_TABLE: Statement = Statement {
-    access: Access::Unchecked,
-    ..Statement::read(
-        "SELECT string_agg(quote_ident(name), ', ' ORDER BY place) FROM unnest(current_schemas(false)) WITH ORDINALITY AS path (name, place)
-        WHERE to_regclass('datad_actors') IS NOT NULL",
-    )
-};
+/// An expression that makes its transaction wait for the disk. It raises only `off`, because the other values do wait, and say how
+/// long to wait for a standby. It belongs into each write: a setting of the session would miss or override a reload of the server.
+macro_rules! durable_commit {
+    () => {
+        "set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), true)"
+    };
+}
+pub(super) use durable_commit;
+
+const FIND_TABLE: Statement = Statement::read(
+    "SELECT string_agg(quote_ident(name), ', ' ORDER BY place) FROM unnest(current_schemas(false)) WITH ORDINALITY AS path (name, place)
+    WHERE to_regclass('datad_actors') IS NOT NULL",
+);
 
 /// The lock orders nodes that start together.
-const CREATE: Statement = Statement::write(
+const CREATE: Statement = Statement::write(concat!(
     r#"DO $$ BEGIN IF to_regclass('datad_actors') IS NULL THEN
     PERFORM pg_advisory_xact_lock(hashtext('datad_actors'));
     CREATE TABLE IF NOT EXISTS datad_actors (
         actor text COLLATE "C", id text COLLATE "C", version bigint NOT NULL, state bytea, PRIMARY KEY (actor, id));
-    END IF; END $$"#,
-);
+    PERFORM "#,
+    durable_commit!(),
+    ";
+    END IF; END $$",
+));
 
 /// A physical standby has the same three numbers. None of them depends on the role or the address.
-const IDENTIFY: Statement = Statement {
-    access: Access::Unchecked,
-    ..Statement::read(
-        "SELECT 'postgres:' || system_identifier
-        || ':' || (SELECT oid FROM pg_database WHERE datname = current_database())
-        || ':' || 'datad_actors'::text::regclass::oid FROM pg_control_system()",
-    )
-};
+const IDENTIFY: Statement = Statement::read(
+    "SELECT 'postgres:' || system_identifier
+    || ':' || (SELECT oid FROM pg_database WHERE datname = current_database())
+    || ':' || 'datad_actors'::text::regclass::oid FROM pg_control_system()",
+);
 
 /// The table lock is taken before the statement runs, and may take the whole statement timeout. After that, the short lock timeout ends
 /// the only wait that `SKIP LOCKED` does not avoid: that for another transaction's uncommitted insert.
 ///
 /// An existing row passes the filter only once it is locked, so the insert neither waits for it nor revives it after a `DELETE`. The
 /// statement needs the rights to insert and to update even if no row passes, which hosts rely on when they probe the store.
-const WRITE: Statement = Statement::write(
+const WRITE: Statement = Statement::write(concat!(
     "INSERT INTO datad_actors AS stored (actor, id, version, state)
     SELECT actor, id, expected + 1, state FROM unnest($1, $2, $3, $4) AS call (actor, id, expected, state)
-    WHERE (SELECT set_config('lock_timeout', '50', true)) IS NOT NULL AND CASE WHEN expected = 0
+    WHERE (SELECT set_config('lock_timeout', '50', true) || ",
+    durable_commit!(),
+    ") IS NOT NULL AND CASE WHEN expected = 0
         THEN (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id) IS NULL
         ELSE (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id AND version = expected
             FOR NO KEY UPDATE SKIP LOCKED) END
     ON CONFLICT (actor, id) DO UPDATE SET version = excluded.version, state = excluded.state
         WHERE stored.version = excluded.version - 1
     RETURNING actor::text, id::text",
-);
+));
 
 /// The limit keeps the planner from turning the subquery into a join.
-const READ: Statement = Statement::read(
-    "SELECT number - 1, version::bigint, state IS NOT NULL, CASE WHEN octet_length(state) <= bytes_max THEN state END
-    FROM unnest($1, $2, $3) WITH ORDINALITY AS call (actor, id, bytes_max, number),
-    LATERAL (SELECT version, state FROM datad_actors WHERE actor = call.actor AND id = call.id LIMIT 1) AS stored",
+const READ: Statement = Statement::lookup(
+    "SELECT number - 1, version::bigint, state IS NOT NULL, CASE WHEN octet_length(state) <= bytes_max THEN state END,
+        is_found, pg_is_in_recovery()
+    FROM unnest($1, $2, $3) WITH ORDINALITY AS call (actor, id, bytes_max, number)
+    LEFT JOIN LATERAL (SELECT version, state, true AS is_found FROM datad_actors WHERE actor = call.actor AND id = call.id LIMIT 1)
+        AS stored ON true",
 );
 
 /// One SQL command. Its text is constant, so that it takes one entry in `pg_stat_statements`.
@@ -87,12 +98,20 @@ pub(super) struct Statement {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
-    /// It fails on a standby.
+    /// A query that changes nothing. It fails on a standby.
     Read,
-    /// It needs no check for a standby, and never waits for one.
+    /// The same, but its own text has the columns for [`check_proof`](super::primary::check_proof).
+    Lookup,
+    /// A write that never waits for a synchronous standby.
     Unchecked,
-    /// Its commit may wait for a synchronous standby.
+    /// Its commit may wait for a synchronous standby. It has to evaluate [`durable_commit`].
     Write,
+}
+
+impl Access {
+    pub(super) fn is_read(self) -> bool {
+        matches!(self, Self::Read | Self::Lookup)
+    }
 }
 
 impl Statement {
@@ -100,8 +119,21 @@ impl Statement {
         Self { sql, access: Access::Read, settings: &[] }
     }
 
+    pub(super) const fn lookup(sql: &'static str) -> Self {
+        Self { sql, access: Access::Lookup, settings: &[] }
+    }
+
     pub(super) const fn write(sql: &'static str) -> Self {
         Self { sql, access: Access::Write, settings: &[] }
+    }
+
+    /// Returns the text to send.
+    pub(super) fn text(&self) -> Cow<'static, str> {
+        match self.access {
+            Access::Read => with_proof(self.sql).into(),
+            Access::Lookup => format!("{NO_LOAD_BALANCE} {}", self.sql).into(),
+            Access::Unchecked | Access::Write => self.sql.into(),
+        }
     }
 }
 

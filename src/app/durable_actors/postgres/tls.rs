@@ -1,7 +1,7 @@
 //! TLS for the driver, with rustls and the rules of libpq ("SSL Support" in PostgreSQL's manual).
 //!
 //! The chain is verified in every mode if there are root certificates, and the host name only with `verify-full`. Files are read for
-//! each new connection, so that renewed certificates take effect.
+//! each new connection, so that renewed certificates take effect. Unlike in libpq, only a default file may be missing.
 
 use std::{
     convert::Infallible,
@@ -85,7 +85,14 @@ impl TlsConnector {
     }
 
     fn read_files(settings: &TlsSettings) -> anyhow::Result<Self> {
-        Ok(Self::new(read_roots(settings)?, settings.mode, read_client_key(settings)?))
+        let roots = read_roots(settings)?;
+        let revoked = default_file("root.crl");
+        ensure!(
+            roots.is_none() || !revoked.exists(),
+            "the store cannot check the revocation list {}; remove it, or use a pool of your own",
+            revoked.display()
+        );
+        Ok(Self::new(roots, settings.mode, read_client_key(settings)?))
     }
 
     fn new(roots: Option<Roots>, mode: TlsMode, client_key: Option<CertifiedKey>) -> Self {
@@ -119,10 +126,7 @@ fn read_roots(settings: &TlsSettings) -> anyhow::Result<Option<Roots>> {
         TlsRoots::File(path) => path.clone(),
         TlsRoots::DefaultFile => default_file("root.crt"),
     };
-    if settings.mode < TlsMode::VerifyCa && !path.exists() {
-        if settings.roots != TlsRoots::DefaultFile {
-            tracing::warn!(?path, "sslrootcert does not exist, so the PostgreSQL server is not verified");
-        }
+    if settings.roots == TlsRoots::DefaultFile && settings.mode < TlsMode::VerifyCa && !path.exists() {
         return Ok(None);
     }
     let private = read_certificates(&path).with_context(|| {
@@ -134,10 +138,7 @@ fn read_roots(settings: &TlsSettings) -> anyhow::Result<Option<Roots>> {
 
 fn read_client_key(settings: &TlsSettings) -> anyhow::Result<Option<CertifiedKey>> {
     let path = settings.certificate.clone().unwrap_or_else(|| default_file("postgresql.crt"));
-    if !path.exists() {
-        if settings.certificate.is_some() {
-            tracing::warn!(?path, "sslcert does not exist, so PostgreSQL gets no client certificate");
-        }
+    if settings.certificate.is_none() && !path.exists() {
         return Ok(None);
     }
     let chain = read_certificates(&path).with_context(|| format!("cannot read sslcert {}", path.display()))?;
