@@ -9,7 +9,7 @@ use datad_gossip::{
 };
 
 use super::{
-    assert_not_applied, id,
+    assert_fails, assert_not_applied, id,
     servers::{both_kinds, client, count, database, execute},
     stored,
 };
@@ -69,6 +69,15 @@ pub(super) async fn row_security_gives_an_error_instead_of_hiding_rows(server: &
         assert_eq!(store.prepare().await.unwrap(), MessageSupport::Available);
         assert_eq!(store.load(&id).await.unwrap(), stored(1, "x"));
     }
+}
+
+pub(super) async fn a_table_in_a_forbidden_schema_is_not_replaced(server: &Postgres) {
+    let (owner, url) = database_with_role(server, "excluded").await;
+    execute(&owner, "CREATE SCHEMA excluded AUTHORIZATION excluded; REVOKE ALL ON SCHEMA public FROM PUBLIC").await;
+    for options in ["", "options='-c search_path=excluded,PUBLIC'", r#"options='-c search_path="public",excluded'"#] {
+        assert_fails(PostgresStore::connect(&format!("{url} {options}")).await, "lacks USAGE on the schema public");
+    }
+    PostgresStore::connect(&format!("{url} options='-c search_path=excluded'")).await.unwrap();
 }
 
 pub(super) async fn only_synchronous_commit_off_is_raised(server: &Postgres) {

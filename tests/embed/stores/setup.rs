@@ -31,6 +31,7 @@ async fn a_store_finds_or_creates_its_table() {
     rows_of_0_5_0_open_unchanged(&server).await;
     a_connection_limit_fails_no_call(&server).await;
     safety::row_security_gives_an_error_instead_of_hiding_rows(&server).await;
+    safety::a_table_in_a_forbidden_schema_is_not_replaced(&server).await;
     safety::only_synchronous_commit_off_is_raised(&server).await;
     safety::a_store_fails_while_its_message_tables_are_unusable(&server).await;
 

@@ -40,9 +40,18 @@ const FIND_TABLE: Statement = Statement::read(
     WHERE to_regclass('datad_actors') IS NOT NULL",
 );
 
-/// The lock orders nodes that start together.
+/// The lock orders nodes that start together. The server silently skips a schema of the search path that the role may not use. If the table
+/// is in such a schema, a new one would make all actors look empty.
 const CREATE: Statement = Statement::write(concat!(
-    r#"DO $$ BEGIN IF to_regclass('datad_actors') IS NULL THEN
+    r#"DO $$ DECLARE hidden_schema text; BEGIN IF to_regclass('datad_actors') IS NULL THEN
+    SELECT nspname INTO hidden_schema FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE relname = 'datad_actors' AND NOT has_schema_privilege(relnamespace, 'USAGE') AND nspname IN (
+        SELECT coalesce(nullif(coalesce(replace(entry[1], '""', '"'), lower(entry[2])), '$user'), current_user)
+        FROM regexp_matches(current_setting('search_path'), '"((?:[^"]|"")*)"|([^[:space:],"]+)', 'g') AS entry);
+    IF FOUND THEN
+        RAISE insufficient_privilege USING MESSAGE = format(
+            'the role lacks USAGE on the schema %I, which has the table; grant that, or remove the schema from its search_path', hidden_schema);
+    END IF;
     PERFORM pg_advisory_xact_lock(hashtext('datad_actors'));
     CREATE TABLE IF NOT EXISTS datad_actors (
         actor text COLLATE "C", id text COLLATE "C", version bigint NOT NULL, state bytea, PRIMARY KEY (actor, id));
