@@ -69,7 +69,7 @@ impl Connection {
 #[async_trait]
 impl Store for Connection {
     async fn load(&self, id: &StateId) -> Result<Stored, BoxError> {
-        self.loads.fetch_add(1, SeqCst);
+        self.loads.fetch_add(id.id.parse::<u64>().is_ok().into(), SeqCst);
         if id.id == "13" {
             return Err("invalid page".into());
         }

@@ -189,7 +189,8 @@ pub struct Committed {
 /// The rules of `Store` apply. Times are Unix milliseconds by the database's clock. Each method fails if the database does.
 #[async_trait]
 pub trait MessageStore: Send + Sync {
-    /// Creates the tables if necessary. A host calls this first, and again now and then.
+    /// Creates the tables if necessary. A host calls this first, and again now and then. Tables that exist but cannot be used are an error,
+    /// because they may have timers.
     async fn prepare(&self) -> Result<MessageSupport, BoxError>;
 
     /// Durably applies all of `change` and advances the version, or does nothing. It conflicts unless the version is `expected` and all

@@ -45,7 +45,7 @@ pub(crate) enum Tenancy {
     #[default]
     Undecided,
     Hosting,
-    /// It has seen a senior cluster run, which has this name.
+    /// It has seen a senior cluster run. The one that hosts has this name.
     Excluded(Option<String>),
 }
 
@@ -160,8 +160,8 @@ impl Seniority {
             self.watch = None;
             self.owes_heartbeat |= is_changed && known.clusters.len() > 1;
             false
-        } else if let Some(senior) = senior {
-            self.saw_senior(now, &known.clusters[senior]);
+        } else if senior.is_some() {
+            self.saw_senior(now, &known.clusters[known.host]);
             true
         } else if matches!(self.tenancy, Tenancy::Excluded(_)) {
             false
@@ -179,9 +179,9 @@ impl Seniority {
         self.watch = Some((version, now));
     }
 
-    fn saw_senior(&mut self, now: Duration, senior: &ClusterId) {
+    fn saw_senior(&mut self, now: Duration, host: &ClusterId) {
         let is_running = self.senior_seen_at.replace(now).is_some_and(|seen| now < seen + SIGHTING_TTL);
-        self.tenancy = if is_running { Tenancy::Excluded(senior.name.clone()) } else { Tenancy::Undecided };
+        self.tenancy = if is_running { Tenancy::Excluded(host.name.clone()) } else { Tenancy::Undecided };
         self.watch = None;
     }
 

@@ -64,24 +64,20 @@ impl Stores {
 
     /// Returns the identity of the store that is used instead of that of `node`. An unknown identity excludes nobody.
     pub(crate) fn preferred_to(&self, node: &NodeName, own: &StoreReport) -> Option<u64> {
-        let identity = own.identity?;
-        let votes = self.others(node).chain([own]).filter_map(vote);
-        if votes.clone().all(|(voted, _)| voted == identity) {
-            return None;
-        }
-        choose(votes).filter(|chosen| *chosen != identity)
+        preferred_to(own, self.others(node).chain([own]).filter_map(vote))
     }
 
-    /// Returns the next report of `node`, which knows its cluster. `is_over` tells the stores that it no longer waits for.
+    /// Returns the next report of `node`, which knows its cluster. `is_over` tells the stores that it may replace now.
     pub(crate) fn compare(&self, node: &NodeName, own: StoreReport, is_over: impl Fn(u64) -> bool) -> StoreReport {
         let own = StoreReport { expected: own.expected.filter(|identity| !is_over(*identity)), ..own };
-        let preferred = self.preferred_to(node, &own);
-        let rank = match (preferred, own.identity) {
+        let votes = self.others(node).filter_map(vote).filter(|(identity, _)| !is_over(*identity));
+        let expected = preferred_to(&own, votes.chain(vote(&own)));
+        let rank = match (expected, own.identity) {
             (Some(_), _) => StoreRank::Rejected,
             (None, Some(_)) => StoreRank::Established,
             (None, None) => StoreRank::New,
         };
-        StoreReport { rank, expected: preferred.filter(|identity| !is_over(*identity)), ..own }
+        StoreReport { rank, expected, ..own }
     }
 
     /// Returns the identities of the stores of the other nodes.
@@ -97,6 +93,14 @@ impl Stores {
     fn others(&self, node: &NodeName) -> impl Iterator<Item = &StoreReport> + Clone {
         self.0.iter().filter(move |(other, _)| *other != node).map(|(_, report)| report)
     }
+}
+
+fn preferred_to(own: &StoreReport, votes: impl Iterator<Item = (u64, Weight)> + Clone) -> Option<u64> {
+    let identity = own.identity?;
+    if votes.clone().all(|(voted, _)| voted == identity) {
+        return None;
+    }
+    choose(votes).filter(|chosen| *chosen != identity)
 }
 
 fn vote(report: &StoreReport) -> Option<(u64, Weight)> {
@@ -191,9 +195,7 @@ mod tests {
         assert_eq!(next(report(1, StoreRank::Rejected, Some(2)), Some(established)), established);
         let successor = report(1, StoreRank::Rejected, Some(9));
         assert_eq!(next(successor, None), established);
-        let waiting = next(successor, Some(successor));
-        assert_eq!(waiting, report(1, StoreRank::Rejected, None));
-        assert_eq!(next(waiting, Some(waiting)), established);
+        assert_eq!(next(successor, Some(successor)), established);
     }
 
     #[test]
