@@ -14,7 +14,7 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use tokio::{
     sync::Notify,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tracing::{Instrument, info, warn};
 
@@ -69,6 +69,8 @@ struct Status {
     health: StoreHealth,
     trial: Trial,
     tenancy: Tenancy,
+    /// Why the store has not told which cluster hosts, if its last request for that has failed.
+    tenancy_failure: Option<String>,
     /// The stores that this node's may replace: those of the setting, and its own former ones.
     replaced: BTreeSet<u64>,
     /// The stores of the other nodes, as last seen.
@@ -273,12 +275,26 @@ impl Monitor {
                 return Err(Unfit::Failing(reason.to_owned()));
             }
         }
-        let decided = self.decided.notified();
-        if self.tenancy() == Tenancy::Undecided && timeout(self.request_limit(), decided).await.is_err() {
-            self.suspected.notify_one();
-            return Err(Unfit::Taken(Tenancy::Undecided));
+        let deadline = Instant::now() + self.request_limit();
+        loop {
+            let decided = self.decided.notified();
+            match &*self.status() {
+                status if status.tenancy != Tenancy::Undecided => return Ok(()),
+                Status { tenancy_failure: Some(reason), .. } => return Err(Unfit::Failing(reason.clone())),
+                _ => {}
+            }
+            timeout_at(deadline, decided).await.map_err(|_| Unfit::Taken(Tenancy::Undecided))?;
         }
-        Ok(())
+    }
+
+    /// Takes in how an attempt to decide the tenancy has ended.
+    pub(super) fn set_tenancy_failure(&self, failure: Option<String>) {
+        let mut status = self.status();
+        status.tenancy_failure = failure.filter(|_| status.tenancy == Tenancy::Undecided);
+        if status.tenancy_failure.is_some() {
+            self.suspected.notify_one();
+            self.decided.notify_waiters();
+        }
     }
 
     pub(super) fn tenancy(&self) -> Tenancy {

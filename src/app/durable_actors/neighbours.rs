@@ -59,9 +59,10 @@ impl Host {
                 Ok(()) => HEARTBEAT_INTERVAL,
                 Err(_) => BACKOFF_MAX.min(interval * 2),
             };
-            if let Err(error) = result {
+            if let Err(error) = &result {
                 debug!(actor = self.name(), error, "cannot look for a second cluster on the store");
             }
+            self.monitor.set_tenancy_failure(result.err());
             if is_delegate && number % HEARTBEATS_PER_SNAPSHOT == 0 {
                 self.read_oldest_snapshot().await;
                 self.read_overdue_types().await;
