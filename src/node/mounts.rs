@@ -156,7 +156,8 @@ impl Cluster for Handle {
             Report::Corrupt => report_corrupt(&shared, key),
             Report::Vanished => drop(routing.origins.removals.add(key, OriginAnswer::Vanished)),
             Report::Superseded => {
-                let (client, key) = (Client::new(shared.clone()), key.clone());
+                let client = Client::new(shared.clone());
+                let key = key.clone();
                 shared.context.spawn(async move {
                     if let Err(error) = client.forget(&key).await {
                         warn!(%key, %error, "cannot drop a copy that its origin has replaced by a no-store response");

@@ -9,6 +9,7 @@ pub(crate) mod inherited;
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
+pub(crate) use self::glob::split_version;
 use self::{
     filter::{PrefixFilter, SEPARATORS},
     inherited::{InheritedKey, Records, is_taken_over},
@@ -119,13 +120,6 @@ impl Rule {
     fn order(&self) -> (&[u8], &Key, &Key) {
         (&self.prefix, &self.pattern, &self.record)
     }
-}
-
-/// Splits `PACKAGE@VERSION` or `IMAGE:TAG`.
-pub(crate) fn split_version(pattern: &str) -> Option<(&str, &str)> {
-    let last = pattern.rfind('/').map_or(0, |slash| slash + 1);
-    let at = last + pattern[last..].find('@').or_else(|| pattern[last..].find(':')).filter(|at| *at > 0)?;
-    Some((&pattern[..at], &pattern[at + 1..]))
 }
 
 fn lowercase(text: &str) -> Cow<'_, str> {

@@ -189,7 +189,8 @@ impl Seniority {
     fn silence(&mut self, now: Duration, version: u64) -> Duration {
         let Some((watched, since)) = &mut self.watch else { return Duration::ZERO };
         if *watched != version {
-            (*watched, *since) = (version, now);
+            *watched = version;
+            *since = now;
         }
         now - *since
     }

@@ -2,7 +2,7 @@
 //!
 //! Rights name packages or paths, while a rule may name a version, a file of a package, or a package that only file names reveal.
 
-use super::{glob::overlap, split_version};
+use super::glob::{overlap, split_version};
 
 /// Returns whether `rule` may deny a key that the pattern `readable` grants. `kind` is that of their mirror, or empty.
 pub(crate) fn concerns(rule: &str, readable: &str, kind: &str) -> bool {

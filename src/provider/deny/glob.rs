@@ -2,6 +2,13 @@
 
 use std::collections::BTreeSet;
 
+/// Splits `PACKAGE@VERSION` or `IMAGE:TAG`.
+pub(crate) fn split_version(pattern: &str) -> Option<(&str, &str)> {
+    let last = pattern.rfind('/').map_or(0, |slash| slash + 1);
+    let at = last + pattern[last..].find('@').or_else(|| pattern[last..].find(':')).filter(|at| *at > 0)?;
+    Some((&pattern[..at], &pattern[at + 1..]))
+}
+
 /// Returns the patterns for what follows `prefix` in the names that match `pattern`. For `*/demo` and `npm/`, those are `*/demo` and `demo`.
 pub(crate) fn after_prefix<'p>(pattern: &'p str, prefix: &str) -> Vec<&'p str> {
     let mut rests = BTreeSet::from([pattern]);
