@@ -251,7 +251,7 @@ pub use self::core::{
     membership::{Member, MemberState, View},
     placement, registry,
 };
-pub use app::cache::{Cache, CacheBuilder, CacheError, CacheUsage, Cacheable, LoadContext, Written};
+pub use app::cache::{Cache, CacheBuilder, CacheError, CacheKey, CacheUsage, Cacheable, LoadContext, Written};
 pub use app::durable_actors::{self, Durable, DurableError};
 pub use app::key_actors::{Activation, ActorContext, IdType, KeyActor, KeyActorHandle};
 pub use app::methods::{self, CallError};

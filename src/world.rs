@@ -113,6 +113,12 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
         true
     }
 
+    /// Returns whether this is a simulation. The node that loads a cached value then keeps the decoded copy, as in a
+    /// [test cluster](crate::testing::Cluster).
+    fn is_simulated(&self) -> bool {
+        false
+    }
+
     /// Returns a replacement for mutual TLS, or `None` to keep it. For simulated networks only: the node ignores its
     /// credentials and trusts the [`NodeName`] that a session reports for the peer.
     fn insecure_sessions(&self, name: &NodeName) -> Option<Sessions> {

@@ -247,7 +247,10 @@ fn dispatch_arm(block: &Block, method: &Method) -> TokenStream {
     }
     let mut returned = quote!(<#actor>::#name(self, #(#values),*).await);
     if let Some(whole) = &returns.fallible {
-        returned = quote_spanned!(generated_at(whole.span())=> <#whole as #support::CanFail>::into_anyhow(#returned)?);
+        let passed_on = returns.refusal.as_ref().map(|refusal| refusal_in_error(block, refusal));
+        returned = quote_spanned! {generated_at(whole.span())=>
+            <#whole as #support::CanFail>::into_anyhow(#returned) #passed_on ?
+        };
     }
     let reply = match &returns.refusal {
         None => quote!(__Reply::#variant(#returned)),
@@ -259,4 +262,17 @@ fn dispatch_arm(block: &Block, method: &Method) -> TokenStream {
         }
     };
     quote!(#(#conditions)* __Request::#variant { #(#fields),* } => #reply,)
+}
+
+/// Writes the call that turns an error which `?` has made of a refusal back into that.
+fn refusal_in_error(block: &Block, refusal: &syn::Type) -> TokenStream {
+    let support = block.support();
+    let error = local("error");
+    quote! {
+        .or_else(|#error| {
+            #[allow(unused_imports)]
+            use #support::OtherType as _;
+            #support::TypeOf::<#refusal>::refusal_in(#error).map(::core::result::Result::Err)
+        })
+    }
 }

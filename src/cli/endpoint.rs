@@ -11,6 +11,7 @@ use clap::Args;
 use datad_gossip::{api::Problem, key::Key};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
@@ -330,8 +331,12 @@ impl Connection {
 
     /// Reads the body of a successful response.
     pub(super) async fn json(&self, response: Response) -> anyhow::Result<Value> {
-        let body = self.successful(response).await?.json().await;
-        body.with_context(|| format!("{} did not return JSON; is it a datad-gossip node?", self.at.text()))
+        let body = self.successful(response).await?.bytes().await.map_err(|error| unreachable(&self.at, &error))?;
+        let mut decoder = serde_json::Deserializer::from_slice(&body);
+        // The state of an actor may be nested more deeply.
+        decoder.disable_recursion_limit();
+        Value::deserialize(&mut decoder)
+            .with_context(|| format!("{} did not return JSON; is it a datad-gossip node?", self.at.text()))
     }
 
     /// Converts any status but 2xx to an error.

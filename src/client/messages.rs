@@ -10,8 +10,7 @@ use http_body_util::BodyExt;
 
 use super::Client;
 use crate::{
-    app::encoding::message::{self, Accepted},
-    core::membership::Capability,
+    app::encoding::message,
     key::{Key, NodeName},
     provider::{Body, CBOR, CLIENT, Message, MessageType, ServedBy, ToHandler, full, type_of},
     request::{Undelivered, deliver, deliver_to},
@@ -19,7 +18,9 @@ use crate::{
 };
 
 /// The size limit of a message. Nodes buffer it until the reply.
-const MESSAGE_BYTES_MAX: usize = 256 << 10;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// The start of the error for a message that its receiver cannot decode whole, and so does not handle.
+pub(crate) const UNREADABLE: &str = "the message cannot be read";
 /// The concurrency of [`Client::map`].
 const MAP_CONCURRENCY: usize = 32;
 
@@ -31,7 +32,7 @@ const MAY_HAVE_RUN: &str = "; the call may have run all the same";
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// The message cannot be serialized, or exceeds 256 KiB, or it comes from a durable actor whose state has not been saved.
+    /// The message would not be decoded as it is, or exceeds 256 KiB, or it comes from a durable actor whose state has not been saved.
     #[error("the message cannot be sent: {0}")]
     NotSent(String),
     /// No node accepted the message. The error lists each attempt.
@@ -117,7 +118,7 @@ impl Client {
     /// # Errors
     /// See [`MessageError`].
     pub async fn call<M: Message>(&self, key: &Key, message: M) -> Replied<M> {
-        let (node, replies) = self.send::<M>(key, self.encode(&message)?).await?;
+        let (node, replies) = self.send::<M>(key, encode(&message)?).await?;
         only(node, replies).await
     }
 
@@ -131,7 +132,7 @@ impl Client {
         key: &Key,
         message: M,
     ) -> Result<BoxStream<'static, Replied<M>>, MessageError> {
-        Ok(self.send::<M>(key, self.encode(&message)?).await?.1)
+        Ok(self.send::<M>(key, encode(&message)?).await?.1)
     }
 
     /// Sends `message` to every live holder of `key`, and returns the results ordered by node. The result is empty if
@@ -144,7 +145,7 @@ impl Client {
         key: &Key,
         message: M,
     ) -> Result<Vec<(NodeName, Replied<M>)>, MessageError> {
-        let text = self.encode(&message)?;
+        let text = encode(&message)?;
         self.pass_barrier().await?;
         let mut holders = self.shared.lookup.holders_by_preference(key);
         holders.sort_unstable();
@@ -167,7 +168,7 @@ impl Client {
         after: Option<Key>,
         message: M,
     ) -> Result<BoxStream<'static, (Key, Replied<M>)>, MessageError> {
-        let text = self.encode(&message)?;
+        let text = encode(&message)?;
         let prefix = prefix.into();
         let client = self.clone();
         let lister = client.clone();
@@ -197,20 +198,6 @@ impl Client {
     /// Waits until the state of the calling actor is saved, if this is the client of a durable one.
     pub(crate) async fn pass_barrier(&self) -> Result<(), MessageError> {
         self.barrier().pass().await.map_err(|error| MessageError::NotSent(error.to_string()))
-    }
-
-    fn encode<M: Message>(&self, message: &M) -> Result<Bytes, MessageError> {
-        self.encode_with(&|accepted, bytes_max| message::encode(message, accepted, bytes_max))
-    }
-
-    /// Has `encode` write a message so that every member can read it.
-    pub(crate) fn encode_with(
-        &self,
-        encode: &dyn Fn(Accepted, usize) -> Result<Bytes, String>,
-    ) -> Result<Bytes, MessageError> {
-        let is_upgraded = self.shared.lookup.view.load().all_support(Capability::CBOR);
-        let accepted = if is_upgraded { Accepted::JsonOrCbor } else { Accepted::Json };
-        encode(accepted, MESSAGE_BYTES_MAX).map_err(|error| MessageError::NotSent(format!("it {error}")))
     }
 
     /// Sends a serialized message to `node`.
@@ -254,6 +241,10 @@ impl Client {
     }
 }
 
+fn encode<M: Message>(message: &M) -> Result<Bytes, MessageError> {
+    message::encode(message, MESSAGE_BYTES_MAX).map_err(|error| MessageError::NotSent(format!("it {error}")))
+}
+
 fn request<R>(message: &MessageType<R>, text: Bytes) -> Request<Body> {
     let mut request = Request::post(message.path())
         .header(http::header::ACCEPT, CBOR)
@@ -293,9 +284,7 @@ async fn read<R: Send + 'static>(
     let text = text.unwrap_or_else(|error| error.to_string());
     Err(match status {
         StatusCode::NOT_IMPLEMENTED => MessageError::Unknown { node, message: message.path(), known: text },
-        StatusCode::BAD_REQUEST => {
-            MessageError::Handler { node, reason: format!("the message cannot be read: {text}") }
-        }
+        StatusCode::BAD_REQUEST => MessageError::Handler { node, reason: format!("{UNREADABLE}: {text}") },
         _ => MessageError::Handler { node, reason: text },
     })
 }

@@ -28,6 +28,7 @@ pub(crate) use self::measured::Measured;
 pub(crate) use self::{
     barrier::{Barrier, Opener},
     handler_run::HandlerRun,
+    messages::{MESSAGE_BYTES_MAX, UNREADABLE},
 };
 pub use self::{
     messages::{MessageError, Replied},

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     app::{
-        cache::{Cache, Cacheable},
+        cache::{Cache, CacheKey, Cacheable},
         durable_actors::{Durable, DurableType, Store},
         inspect,
         key_actors::{ActorType, KeyActor},
@@ -41,6 +41,7 @@ pub struct NodeBuilder {
     stores: StoreSettings,
     grace_period: Duration,
     is_hosting: bool,
+    is_under_test: bool,
     clients: LazyClients,
     world: Option<Arc<dyn World>>,
     folder: Option<PathBuf>,
@@ -66,6 +67,7 @@ impl NodeBuilder {
             stores: StoreSettings::default(),
             grace_period: Node::GRACE_PERIOD,
             is_hosting: true,
+            is_under_test: false,
             world: None,
             folder: None,
             http: None,
@@ -134,7 +136,7 @@ impl NodeBuilder {
 
     /// Adds a cache. It holds values on this node, unless that [joins](NodeBuilder::join) as an observer.
     #[must_use]
-    pub fn cache<K: Cacheable, V: Cacheable>(mut self, cache: &Cache<K, V>) -> Self {
+    pub fn cache<K: CacheKey, V: Cacheable>(mut self, cache: &Cache<K, V>) -> Self {
         self.services.push(cache.service());
         self
     }
@@ -181,6 +183,11 @@ impl NodeBuilder {
     #[must_use]
     pub fn grace_period(mut self, period: Duration) -> Self {
         self.grace_period = period;
+        self
+    }
+
+    pub(crate) fn under_test(mut self) -> Self {
+        self.is_under_test = true;
         self
     }
 
@@ -366,6 +373,7 @@ impl NodeBuilder {
         let shared = node.running.shared.clone();
         let supervisor = node.running.supervisor.get_cell();
         let home = Home {
+            is_under_test: self.is_under_test || shared.context.world.is_simulated(),
             shared,
             supervisor,
             waits,

@@ -1,6 +1,11 @@
 //! Configures an embedded node from the environment variables of the `datad-gossip` program.
 
-use std::{ffi::OsString, fmt::Display, net::SocketAddr};
+use std::{
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
+    fmt::Display,
+    net::SocketAddr,
+};
 
 use serde::{Deserialize, de::value::StrDeserializer};
 
@@ -9,9 +14,27 @@ use crate::{
     config::{NodeConfig, Profile},
     key::{NodeName, Zone},
     net::identity::{ClusterKey, Credentials},
+    syntax::{mistyped_variable, unknown_variables},
 };
 
 const DEFAULT_PORT: u16 = 8400;
+const VARIABLES: [&str; 15] = [
+    "DATAD_ADVERTISE",
+    "DATAD_CLUSTER",
+    "DATAD_CLUSTER_KEY",
+    "DATAD_CLUSTER_KEY_FILE",
+    "DATAD_DATA",
+    "DATAD_EXPECT_MEMBERS",
+    "DATAD_LISTEN",
+    "DATAD_NAME",
+    "DATAD_PROFILE",
+    "DATAD_REPLACES_STORE",
+    "DATAD_REPLICAS",
+    "DATAD_SEED",
+    "DATAD_SHARED_STORES",
+    "DATAD_WEIGHT",
+    "DATAD_ZONE",
+];
 
 /// A missing or invalid environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,16 +53,17 @@ impl Node {
     /// settings with [`NodeBuilder::configure`].
     ///
     /// # Errors
-    /// A variable is invalid, or the node is meant for a cluster and has no key.
+    /// A variable is invalid or has a mistyped name, such as `DATAD_SEEDS`, or the node is meant for a cluster and has no key.
     pub fn from_env() -> Result<NodeBuilder, EnvError> {
-        Env(&|variable| std::env::var_os(variable)).builder()
+        Env(std::env::vars_os().collect()).builder()
     }
 }
 
-struct Env<'a>(&'a dyn Fn(&str) -> Option<OsString>);
+struct Env(BTreeMap<OsString, OsString>);
 
-impl Env<'_> {
+impl Env {
     fn builder(&self) -> Result<NodeBuilder, EnvError> {
+        self.check_names()?;
         let mut config = self.config()?;
         let listen = self.read("DATAD_LISTEN", str::parse)?;
         let key = self.key()?;
@@ -64,6 +88,19 @@ impl Env<'_> {
         let builder = replaced.into_iter().fold(builder, NodeBuilder::replaces_store);
         let builder = builder.shared_stores(self.read("DATAD_SHARED_STORES", str::parse)?.unwrap_or(false));
         Ok(self.raw("DATAD_DATA").into_iter().fold(builder, NodeBuilder::data_folder))
+    }
+
+    /// Refuses a near miss of a variable. Other names may belong to the `datad-gossip` program, or to the application.
+    fn check_names(&self) -> Result<(), EnvError> {
+        for name in unknown_variables(self.0.clone(), &VARIABLES) {
+            if let Some(meant) = mistyped_variable(&name, &VARIABLES) {
+                return Err(invalid(
+                    meant,
+                    format!("{name} is set, but no node reads it; rename it to {meant}, or unset it"),
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn config(&self) -> Result<NodeConfig, EnvError> {
@@ -118,7 +155,8 @@ impl Env<'_> {
 
     /// Returns the value of a variable. An empty one counts as unset.
     fn raw(&self, variable: &str) -> Option<OsString> {
-        (self.0)(variable).filter(|value| !value.is_empty())
+        debug_assert!(VARIABLES.contains(&variable), "{variable} is missing from VARIABLES");
+        self.0.get(OsStr::new(variable)).filter(|value| !value.is_empty()).cloned()
     }
 }
 
@@ -131,9 +169,9 @@ mod tests {
     use super::*;
 
     fn config(variables: &[(&str, &str)]) -> Result<NodeConfig, EnvError> {
-        let read = |wanted: &str| variables.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value.into());
+        let environment = Env(variables.iter().map(|(name, value)| (name.into(), value.into())).collect());
         let mut found = NodeConfig::default();
-        drop(Env(&read).builder()?.configure(|config| found = config.clone()));
+        drop(environment.builder()?.configure(|config| found = config.clone()));
         Ok(found)
     }
 
@@ -143,6 +181,19 @@ mod tests {
         let key = ClusterKey::generate().to_text();
         let member = config(&[("DATAD_NAME", "a"), ("DATAD_CLUSTER_KEY", &key), ("DATAD_SEED", "a:1, b:2")]).unwrap();
         assert_eq!((member.listen.port(), member.seeds), (8400, vec!["a:1".into(), "b:2".into()]));
+    }
+
+    #[test]
+    fn a_near_miss_is_refused_but_not_a_variable_of_others() {
+        for (name, meant) in
+            [("SEEDS", "SEED"), ("seed", "SEED"), ("CLUSTERKEY", "CLUSTER_KEY"), ("ADVERTIZE", "ADVERTISE")]
+        {
+            let error = config(&[("DATAD_NAME", "a"), (&format!("DATAD_{name}"), "x")]).unwrap_err();
+            assert_eq!(error.variable, format!("DATAD_{meant}"), "{error}");
+        }
+        for name in ["DATAD_TOKEN", "DATAD_DATA_URL", "DATAD_PORT", "DATAD_SEED_SERVICE_HOST", "DATAD_SEED_PORT"] {
+            config(&[("DATAD_NAME", "a"), ("DATAD_SEEDS", ""), (name, "x")]).unwrap();
+        }
     }
 
     #[test]

@@ -4,9 +4,8 @@
 //!   POST /NAME/VERSION  {"word":"x"}  ->  a line for each reply: {"Ok":7}, or {"Err":"the reason"} at the end
 //! ```
 //!
-//! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON, so that
-//! adding a field with a default is compatible. What JSON [cannot carry](crate::app::encoding::message) is CBOR. Such a reply is a zero byte,
-//! a big-endian `u32` length and the value, and is sent only if the request has `Accept: application/cbor`.
+//! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON. What that
+//! [cannot carry](crate::app::encoding::message) is CBOR. Such a reply is a zero byte, a big-endian `u32` length and the value.
 
 use std::{
     collections::BTreeMap,
@@ -32,13 +31,11 @@ use super::{
     body::{Body, BoxError, body, full},
     header_names::SECOND_OPINION,
 };
-use crate::{
-    app::encoding::message::{self, Accepted},
-    key::Key,
-};
+use crate::{app::encoding::message, key::Key};
 
 /// Longest reply, in bytes: callers keep each in memory.
 const REPLY_BYTES_MAX: usize = 4 << 20;
+/// The `Accept` header without which release 0.7.0 replies only in JSON.
 pub(crate) const CBOR: HeaderValue = HeaderValue::from_static("application/cbor");
 
 const PANICKED: &str = "the handler panicked";
@@ -49,7 +46,8 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The name, the same at all nodes: letters, digits, `.`, `-` and `_`.
     const NAME: &'static str;
-    /// The message's version. Increase it for incompatible changes; new fields with `#[serde(default)]` are compatible.
+    /// The message's version. Increase it for incompatible changes. A new `Option` field needs none: a holder that lacks it refuses
+    /// only the messages in which it is set.
     const VERSION: u16 = 1;
     /// Whether the message is idempotent. If so, it is retried or hedged when a holder fails or is slow.
     const REPEATABLE: bool = false;
@@ -116,7 +114,7 @@ pub(crate) struct ToHandler {
 }
 
 /// Maps an encoded message to its encoded replies.
-type Answer = dyn Fn(Key, &[u8], Accepted) -> Result<BoxStream<'static, Bytes>, String> + Send + Sync;
+type Answer = dyn Fn(Key, &[u8]) -> Result<BoxStream<'static, Bytes>, String> + Send + Sync;
 
 /// Why no handler has run.
 pub(crate) enum Unhandled {
@@ -189,11 +187,12 @@ impl Handlers {
         S: Stream<Item = Result<M::Reply, BoxError>> + Send + 'static,
     {
         let handle = Arc::new(handle);
-        let handler = move |key, text: &[u8], accepted| {
+        let handler = move |key, text: &[u8]| {
             let handle = handle.clone();
             let message = message::decode::<M>(text)?;
+            message::require_all_fields::<M>(text, &message, 0)?;
             let replies = stream::once(async move { handle(key, message) }).flatten();
-            Ok(catch_panics(replies.map(move |reply| reply_line(reply, accepted))))
+            Ok(catch_panics(replies.map(reply_line)))
         };
         self.with(type_of::<M>(), Handler { answer: Arc::new(handler), needs_data: true })
     }
@@ -209,7 +208,7 @@ impl Handlers {
     where
         A: Future<Output = Bytes> + Send + 'static,
     {
-        let answer = move |key, bytes: &[u8], _| Ok(stream::once(handle(key, bytes)).boxed());
+        let answer = move |key, bytes: &[u8]| Ok(stream::once(handle(key, bytes)).boxed());
         self.0.insert(path, Handler { answer: Arc::new(answer), needs_data: false });
         self
     }
@@ -223,12 +222,12 @@ impl Handlers {
     pub(crate) fn on_any_key<R, S>(
         self,
         message: &MessageType<R>,
-        handle: impl Fn(Key, &[u8], Accepted) -> Result<S, String> + Send + Sync + 'static,
+        handle: impl Fn(Key, &[u8]) -> Result<S, String> + Send + Sync + 'static,
     ) -> Self
     where
         S: Stream<Item = Vec<u8>> + Send + 'static,
     {
-        let answer = move |key, text: &[u8], accepted| handle(key, text, accepted).map(catch_panics);
+        let answer = move |key, text: &[u8]| handle(key, text).map(catch_panics);
         self.with(message, Handler { answer: Arc::new(answer), needs_data: false })
     }
 
@@ -239,12 +238,7 @@ impl Handlers {
 
     /// Runs the handler. The response starts with the first reply, so a crash before that is a failed attempt.
     pub(crate) async fn answer(&self, key: &Key, request: Request<Bytes>) -> Response<Body> {
-        let accepted = if request.headers().get(http::header::ACCEPT) == Some(&CBOR) {
-            Accepted::JsonOrCbor
-        } else {
-            Accepted::Json
-        };
-        match self.start(request.uri().path(), key.clone(), request.body(), accepted) {
+        match self.start(request.uri().path(), key.clone(), request.body()) {
             Ok(mut replies) => {
                 let first = stream::iter(replies.next().await);
                 let frames = first.chain(replies).map(|line| Ok::<_, Infallible>(Frame::data(line)));
@@ -264,16 +258,10 @@ impl Handlers {
     }
 
     /// Decodes a message, and returns its handler's encoded replies.
-    pub(crate) fn start(
-        &self,
-        path: &str,
-        key: Key,
-        message: &[u8],
-        accepted: Accepted,
-    ) -> Result<BoxStream<'static, Bytes>, Unhandled> {
+    pub(crate) fn start(&self, path: &str, key: Key, message: &[u8]) -> Result<BoxStream<'static, Bytes>, Unhandled> {
         let handler = self.0.get(path).ok_or(Unhandled::Unknown)?;
         // Deserialization is application code too, and may panic.
-        let started = catch_unwind(AssertUnwindSafe(|| (handler.answer)(key, message, accepted)));
+        let started = catch_unwind(AssertUnwindSafe(|| (handler.answer)(key, message)));
         started.map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
     }
 }
@@ -298,23 +286,31 @@ fn catch_panics(lines: impl Stream<Item = Vec<u8>> + Send + 'static) -> BoxStrea
 }
 
 /// Encodes a handler's result, with its delimiter.
-pub(crate) fn reply_line<R: Serialize + DeserializeOwned>(reply: Result<R, BoxError>, accepted: Accepted) -> Vec<u8> {
-    delimit(message::encode(&reply.map_err(|error| error.to_string()), accepted, REPLY_BYTES_MAX))
-}
-
-fn delimit(encoded: Result<Bytes, String>) -> Vec<u8> {
-    match encoded {
-        Ok(cbor) if message::is_cbor(&cbor) => [&[0][..], &(cbor.len() as u32).to_be_bytes(), &cbor].concat(),
-        Ok(json) => {
-            let mut line = Vec::from(json);
-            line.push(b'\n');
-            line
-        }
-        Err(error) => failure(&format!("the reply {error}")),
+pub(crate) fn reply_line<R: Serialize + DeserializeOwned + Send>(reply: Result<R, BoxError>) -> Vec<u8> {
+    match reply {
+        Ok(reply) => success_line(reply).unwrap_or_else(|error| failure(&error)),
+        Err(error) => failure(&error.to_string()),
     }
 }
 
+/// Like [`reply_line`], but a reply that cannot be encoded is an error.
+pub(crate) fn success_line<R: Serialize + DeserializeOwned + Send>(reply: R) -> Result<Vec<u8>, String> {
+    delimit(message::encode(&Ok::<R, String>(reply), REPLY_BYTES_MAX))
+}
+
+fn delimit(encoded: Result<Bytes, String>) -> Result<Vec<u8>, String> {
+    let encoded = encoded.map_err(|error| format!("the reply {error}"))?;
+    if message::is_cbor(&encoded) {
+        return Ok([&[0][..], &(encoded.len() as u32).to_be_bytes(), &encoded].concat());
+    }
+    let mut line = Vec::from(encoded);
+    line.push(b'\n');
+    Ok(line)
+}
+
 fn failure(reason: &str) -> Vec<u8> {
+    // JSON takes up to six bytes for one.
+    let reason = &reason[..reason.floor_char_boundary(REPLY_BYTES_MAX / 8)];
     format!("{}\n", serde_json::json!({ "Err": reason })).into()
 }
 

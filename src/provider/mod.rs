@@ -83,7 +83,7 @@ pub(crate) use self::{
     errors::is_shortage,
     freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED, STALE_PREFIX},
     header_names::BLOCK_MAP,
-    messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, type_of},
+    messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, success_line, type_of},
     mount::{
         Answer, Cluster, FallbackKind, Feature, FetchQuota, HEADER, MountError, OriginProbe, OriginState,
         OriginVerdict, Presence, QUERY, Report, Setting,

@@ -7,7 +7,6 @@ use futures::{
 };
 
 use crate::{
-    app::encoding::message::Accepted,
     key::NodeName,
     net::{
         CallError,
@@ -41,7 +40,7 @@ pub(crate) fn start_here(shared: &Shared, call: ServiceCall) -> Result<BoxStream
     if !handlers.is_service(&call.path) {
         return Err(Rejection::NotHeld);
     }
-    handlers.start(&call.path, call.key, &call.body, Accepted::JsonOrCbor).map_err(|unhandled| match unhandled {
+    handlers.start(&call.path, call.key, &call.body).map_err(|unhandled| match unhandled {
         Unhandled::Unknown => Rejection::NotHeld,
         Unhandled::Unreadable(reason) => Rejection::Malformed(reason),
         Unhandled::Panicked => Rejection::Malformed("its serde implementation panicked".to_owned()),

@@ -215,10 +215,22 @@ impl Lifecycle {
         {
             return None;
         }
-        (!seeds.is_empty() && view.alive().count() <= 1 && seeds.iter().all(|seed| !seed.answers)).then(|| {
-            let lacking = Vec::from_iter(self.lacking(view).into_iter().map(|(_, text)| text)).join(" and ");
-            format!("this node has not reached its cluster; check the seeds and the cluster key. It needs {lacking}")
-        })
+        (!seeds.is_empty() && view.alive().count() <= 1 && seeds.iter().all(|seed| !seed.answers))
+            .then(|| self.not_joined(view))
+    }
+
+    /// Returns why this node must not act for its whole cluster: it has seeds, has met no member, and may not start alone.
+    pub(crate) fn why_alone(&self, view: &View) -> Option<String> {
+        if *self.joined.borrow() || *self.ready.borrow() || view.alive().count() > 1 {
+            return None;
+        }
+        let has_seeds = !self.seeds.load().is_empty() && !self.is_sole_replica.load(Ordering::Acquire);
+        has_seeds.then(|| self.not_joined(view))
+    }
+
+    fn not_joined(&self, view: &View) -> String {
+        let lacking = Vec::from_iter(self.lacking(view).into_iter().map(|(_, text)| text)).join(" and ");
+        format!("this node has not reached its cluster; check the seeds and the cluster key. It needs {lacking}")
     }
 
     /// Fails if others know a later start of this node: its disk was lost and its clock set back.

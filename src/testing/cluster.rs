@@ -20,6 +20,8 @@ type Setup = Box<dyn Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync>;
 /// Nodes on loopback, numbered from 0. Each change returns when all running nodes agree on the members. Dropping the
 /// cluster kills its nodes. See the [guide](crate::guide#tests) for an example.
 ///
+/// The node that loads a cached value keeps the decoded copy, as all others do. So a test sees at once what the encoding leaves out.
+///
 /// # Panics
 /// Methods panic if they need a node that is not running, or if the nodes do not agree within a minute.
 pub struct Cluster {
@@ -129,7 +131,7 @@ impl Cluster {
         let seeds = self.running.values().map(|node| node.address().to_string()).collect();
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
         let config = NodeConfig { listen, advertise: None, seeds, ..self.config.clone() };
-        Node::builder(name).config(config).credentials(Credentials::ClusterKey(self.key.clone()))
+        Node::builder(name).config(config).credentials(Credentials::ClusterKey(self.key.clone())).under_test()
     }
 
     async fn launch(&mut self, number: usize) -> Result<(), StartError> {

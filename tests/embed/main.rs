@@ -35,8 +35,10 @@ mod shop;
 #[path = "../../examples/sqlite.rs"]
 mod sqlite_example;
 
+mod alone;
 mod build_cache;
 mod cache;
+mod cache_keys;
 mod cache_limits;
 mod cache_outages;
 mod client;

@@ -137,7 +137,7 @@ pub(super) fn application(script: &Script) -> Application {
 
 fn setup(node: NodeBuilder) -> NodeBuilder {
     let load = |(), _| async { Env::current().store().row::<()>("price").await.map(|row| Some(row.version)) };
-    node.cache(&Cache::builder("price").loader(load)).actor(|| Cart).hosting(false)
+    node.cache(&Cache::builder("price").ttl(Duration::MAX).loader(load)).actor(|| Cart).hosting(false)
 }
 
 async fn start(client: &Client, env: &Env, expected: Expected) {

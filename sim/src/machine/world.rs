@@ -144,6 +144,10 @@ impl World for SimWorld {
         self.wall_clock.unix_ms()
     }
 
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn is_current(&self) -> bool {
         // A property is checked outside of all machines.
         Handle::try_current().map_or(true, |runtime| self.runtime.get() == Some(&runtime.id()))

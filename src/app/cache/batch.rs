@@ -14,7 +14,12 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered, task::AtomicWaker};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, join_all},
+    stream::FuturesUnordered,
+    task::AtomicWaker,
+};
 use tokio::{sync::oneshot, task::coop::unconstrained};
 
 use super::{
@@ -130,7 +135,7 @@ impl Local {
     /// Runs a loader on this node.
     pub(super) async fn load_here(&self, get: &Get, batch: Option<&Batch>) -> Loaded {
         let Some(batch) = batch.filter(|_| self.loaders.batch.is_some()) else {
-            return self.run_loader(&self.loaders.single, std::slice::from_ref(get)).await.remove(0);
+            return self.load_one(get).await;
         };
         let (sender, loaded) = oneshot::channel();
         batch.queues().loads.push((get.clone(), sender));
@@ -152,10 +157,16 @@ impl Local {
             by_id.entry(get.id.clone()).or_insert((get, Vec::new())).1.push(sender);
         }
         let (gets, senders): (Vec<_>, Vec<_>) = by_id.into_values().unzip();
-        for (senders, loaded) in senders.into_iter().zip(self.run_loader(loader, &gets).await) {
+        let results = self.run_loader(loader, &gets).await;
+        let answers = gets.iter().zip(results).zip(senders).map(|((get, loaded), senders)| async move {
+            let loaded = match loaded {
+                Some(loaded) => loaded,
+                None => self.load_one(get).boxed().await,
+            };
             for sender in senders {
                 let _ = sender.send(loaded.clone());
             }
-        }
+        });
+        join_all(answers).await;
     }
 }

@@ -6,29 +6,33 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use super::{
-    codec::{Value, downcast_ref, erase},
+    codec::{downcast_ref, erase},
     handle::Cache,
     key::{self, KeyId},
-    settings::{Cacheable, LoadContext, Loader, Loaders, Settings, Weigher},
+    settings::{Answer, CacheKey, Cacheable, LoadContext, Loader, Loaders, Settings, Weigher},
 };
 use crate::{app::encoding::value, provider::BoxError};
+
+/// Limits how long a missed invalidation leaves an old value.
+const DEFAULT_TTL: Duration = Duration::from_secs(5 * 60);
 
 /// Configures a [`Cache`]. [`CacheBuilder::loader`] finishes it.
 #[must_use]
 pub struct CacheBuilder<K, V> {
     settings: Settings,
+    has_ttl: bool,
     batch: AssertUnwindSafe<Option<Loader>>,
     weigher: AssertUnwindSafe<Option<Weigher>>,
     types: PhantomData<fn(K) -> V>,
 }
 
-impl<K: Cacheable, V: Cacheable> Cache<K, V> {
+impl<K: CacheKey, V: Cacheable> Cache<K, V> {
     /// Returns a builder. `name` identifies the cache on all nodes: letters, digits, `.`, `-` and `_`.
     pub fn builder(name: impl Into<String>) -> CacheBuilder<K, V> {
         let settings = Settings {
             name: name.into(),
             version: 1,
-            ttl: Duration::MAX,
+            ttl: DEFAULT_TTL,
             absence_ttl: None,
             stale_if_error: Duration::ZERO,
             stale_timeout: Duration::from_secs(3),
@@ -37,11 +41,17 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
             load_timeout: None,
             max_bytes: 64 << 20,
         };
-        CacheBuilder { settings, batch: AssertUnwindSafe(None), weigher: AssertUnwindSafe(None), types: PhantomData }
+        CacheBuilder {
+            settings,
+            has_ttl: false,
+            batch: AssertUnwindSafe(None),
+            weigher: AssertUnwindSafe(None),
+            types: PhantomData,
+        }
     }
 }
 
-impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
+impl<K: CacheKey, V: Cacheable> CacheBuilder<K, V> {
     /// Sets the version; default 1. Increase it when the meaning of values changes. Versions share no values, but an
     /// invalidation applies to all of them.
     pub fn version(mut self, version: u16) -> Self {
@@ -49,9 +59,11 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
         self
     }
 
-    /// Sets how long a value is served after its load has ended. Default: until it is evicted or invalidated.
+    /// Sets how long a value is served after its load has ended. Default: five minutes, beyond
+    /// [`refresh_after`](Self::refresh_after) if that is set. With `Duration::MAX`, it stays until it is evicted or invalidated.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.settings.ttl = ttl;
+        self.has_ttl = true;
         self
     }
 
@@ -77,6 +89,10 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
     /// Sets the age after which a read reloads the value in the background, once for the cluster. Default: never.
     pub fn refresh_after(mut self, age: Duration) -> Self {
         self.settings.refresh_after = age;
+        if !self.has_ttl {
+            // `Duration::MAX` turns refreshes off.
+            self.settings.ttl = DEFAULT_TTL.checked_add(age).unwrap_or(DEFAULT_TTL);
+        }
         self
     }
 
@@ -112,7 +128,8 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
     }
 
     /// Sets the function that loads the missing keys of [`Cache::get_many`] together. It returns those that exist with their values,
-    /// in any order. Without it, the loader runs for each key.
+    /// in any order. Without it, the loader runs for each key. If it returns a key that it was not given, such as another spelling,
+    /// the loader runs for those that it has left out.
     pub fn batch_loader<F, I, E>(mut self, load: impl Fn(Vec<K>, LoadContext) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<I, E>> + Send + 'static,
@@ -124,7 +141,7 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
             let started = decoded.map(|(ids, keys)| (ids, load(keys, context)));
             async move {
                 let (ids, loading) = started?;
-                in_order(ids, loading.await.map_err(Into::into)?)
+                Ok(in_order(ids, loading.await.map_err(Into::into)?))
             }
             .boxed()
         };
@@ -145,7 +162,7 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
             async move {
                 let (id, loading) = started?;
                 let value = loading.await.map_err(Into::into)?;
-                Ok(vec![(id, value.map(erase))])
+                Ok(vec![(id, Answer::Known(value.map(erase)))])
             }
             .boxed()
         };
@@ -154,32 +171,50 @@ impl<K: Cacheable, V: Cacheable> CacheBuilder<K, V> {
             batch: self.batch.0,
             weigher: self.weigher.0,
             understands: key::is_understood::<K>,
-            is_stable: key::is_stable::<K>,
+            shape_of: key::shape_of::<K>,
         };
         Cache::new(self.settings, loaders)
     }
 }
 
 /// Returns a key with its id.
-fn decode<K: Cacheable>(encoded: &Bytes) -> Result<(Bytes, K), BoxError> {
+fn decode<K: CacheKey>(encoded: &Bytes) -> Result<(Bytes, K), BoxError> {
     let key: K = value::decode(encoded).map_err(|error| format!("cannot decode the key: {error}"))?;
     Ok((KeyId::of(&key)?.to_bytes(), key))
 }
 
 /// Sorts the result of a batch loader by `ids`.
-fn in_order<K: Cacheable, V: Cacheable>(
+fn in_order<K: CacheKey, V: Cacheable>(
     ids: Vec<Bytes>,
     found: impl IntoIterator<Item = (K, V)>,
-) -> Result<Vec<(Bytes, Option<Value>)>, BoxError> {
+) -> Vec<(Bytes, Answer)> {
     let mut values = BTreeMap::new();
     for (key, value) in found {
-        values.insert(KeyId::of(&key)?.to_bytes(), erase(value));
+        values.insert(KeyId::exact(&key).ok().map(|id| id.to_bytes()), erase(value));
     }
-    Ok(ids.into_iter().map(|id| (id.clone(), values.remove(&id))).collect())
+    let asked: Vec<_> = ids.into_iter().map(|id| (id.clone(), values.remove(&Some(id)))).collect();
+    let answer =
+        |value: Option<_>| if value.is_some() || values.is_empty() { Answer::Known(value) } else { Answer::Unknown };
+    asked.into_iter().map(|(id, value)| (id, answer(value))).collect()
 }
 
 impl<K, V> fmt::Debug for CacheBuilder<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("CacheBuilder").field(&self.settings).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_ttl_is_five_minutes_beyond_a_refresh() {
+        let builder = || Cache::<u8, u8>::builder("cache");
+        let minutes = Duration::from_mins;
+        assert_eq!(builder().settings.ttl, minutes(5));
+        assert_eq!(builder().refresh_after(minutes(60)).settings.ttl, minutes(65));
+        assert_eq!(builder().refresh_after(Duration::MAX).settings.ttl, minutes(5));
+        assert_eq!(builder().ttl(Duration::MAX).refresh_after(minutes(1)).settings.ttl, Duration::MAX);
     }
 }

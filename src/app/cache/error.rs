@@ -6,7 +6,7 @@ use crate::key::NodeName;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CacheError {
-    /// The loader returned an error, panicked or timed out, or its value cannot be encoded within 16 MiB. The next
+    /// The loader returned an error, panicked or timed out, or its value cannot be encoded unchanged within 16 MiB. The next
     /// `get` calls it again.
     #[error("the loader failed on {node}: {reason}")]
     Loader {
@@ -15,7 +15,7 @@ pub enum CacheError {
         /// Its error, with all causes.
         reason: String,
     },
-    /// The key cannot be encoded within 16 KiB. A retry does not help.
+    /// The key differs from its decoded copy, has a hash table, or exceeds 16 KiB. A retry does not help.
     #[error("the key cannot be used: {0}")]
     Key(String),
     /// The caller is a loader or an actor that this key's loader waits for, directly or through others.

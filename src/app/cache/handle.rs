@@ -8,16 +8,12 @@ use tokio::sync::oneshot;
 use super::{
     codec::{ValueCodec, downcast},
     error::CacheError,
-    key::{ALL_KEYS, KeyId},
-    settings::{Cacheable, Loaders, Settings},
+    key::{self, ALL_KEYS, KeyId},
+    settings::{CacheKey, Cacheable, Loaders, Settings},
     untyped::{KeyList, UntypedCache},
     write::Written,
 };
-use crate::{
-    app::{encoding::value, services::Service},
-    client::Client,
-    core::services::CacheUsage,
-};
+use crate::{app::services::Service, client::Client, core::services::CacheUsage};
 
 /// A read-through cache that all nodes share. Cheap to clone.
 ///
@@ -33,8 +29,8 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// Two keys are the same if they serialize alike, so a key must not contain a `HashMap` or `HashSet`. Encoded, a key may
-/// have 16 KiB and a value 16 MiB. See the [guide](crate::guide::caches).
+/// Two keys are the same if they serialize alike. A key that differs from its decoded copy is an error, and so is one with a `HashMap`
+/// or a `HashSet`. Encoded, a key may have 16 KiB and a value 16 MiB. See the [guide](crate::guide::caches).
 pub struct Cache<K, V> {
     untyped: UntypedCache,
     types: PhantomData<fn(K) -> V>,
@@ -47,7 +43,7 @@ impl Client {
     ///
     /// # Errors
     /// The node has no cache with this name and these types.
-    pub fn cache<K: Cacheable, V: Cacheable>(&self, name: &str) -> Result<Cache<K, V>, CacheError> {
+    pub fn cache<K: CacheKey, V: Cacheable>(&self, name: &str) -> Result<Cache<K, V>, CacheError> {
         let caches = self.shared().context.services.caches();
         let mut named = caches.iter().rev().filter(|(id, _)| id.name.strip_prefix("cache/") == Some(name));
         let found = named.find_map(|(_, cache)| cache.handle.downcast_ref::<Cache<K, V>>());
@@ -56,7 +52,7 @@ impl Client {
     }
 }
 
-impl<K: Cacheable, V: Cacheable> Cache<K, V> {
+impl<K: CacheKey, V: Cacheable> Cache<K, V> {
     pub(super) fn new(settings: Settings, loaders: Loaders) -> Self {
         Self { untyped: UntypedCache::new(settings, loaders, ValueCodec::of::<V>()), types: PhantomData }
     }
@@ -68,11 +64,11 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     pub async fn get(&self, key: &K) -> Result<Option<Arc<V>>, CacheError> {
         // A loop of hits would otherwise never yield, and starve the gossip.
         tokio::task::coop::consume_budget().await;
-        let id = KeyId::of(key)?;
+        let id = KeyId::exact(key)?;
         if let Some(value) = self.untyped.hit(&id)? {
             return Ok(value.map(downcast));
         }
-        let key = value::encode(key).map_err(CacheError::Key)?;
+        let key = key::encode(key)?;
         let value = self.untyped.get(&id, key).await?;
         Ok(value.map(downcast))
     }
@@ -166,17 +162,17 @@ impl<K: Cacheable, V: Cacheable> Cache<K, V> {
     }
 }
 
-impl<K: Cacheable> KeyList for &[K] {
+impl<K: CacheKey> KeyList for &[K] {
     fn count(&self) -> usize {
         self.len()
     }
 
     fn id(&self, place: usize) -> Result<KeyId, CacheError> {
-        KeyId::of(&self[place])
+        KeyId::exact(&self[place])
     }
 
-    fn encode(&self, place: usize) -> Result<Bytes, String> {
-        value::encode(&self[place])
+    fn encode(&self, place: usize) -> Result<Bytes, CacheError> {
+        key::encode(&self[place])
     }
 }
 

@@ -11,18 +11,22 @@
 //!
 //! **An invalidation takes two rounds**, or a node could copy the old value back. A member that was skipped
 //! [catches up](super::lease) when it returns.
+//!
+//! While a deployment changes the type of the keys, equal keys have two ids. A node holds only ids of its own shape, and drops them all
+//! when it is sent one of another.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use rand::RngExt;
+use siphasher::sip::SipHasher13;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
 use super::{
     error::CacheError,
-    key::ALL_KEYS,
+    key::{ALL_KEYS, KeyShape},
     local::Local,
     messages::{CALL_BYTES_MAX, Caller, Invalidate, Round, into_calls},
     store::Block,
@@ -71,6 +75,8 @@ impl Local {
             }
             let result = if is_in_doubt {
                 Err("this node to reach its cluster again after a stall".to_owned())
+            } else if let Some(reason) = self.shared().lifecycle.why_alone(&group.view) {
+                Err(format!("another member, because {reason}"))
             } else {
                 self.run_rounds(&group, ids, nonce).await
             };
@@ -129,14 +135,21 @@ impl Local {
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
         let mut counts = [group.digest, group.digest_of_all].contains(&call.group) && standing.keeps_promises(&group);
+        // The calls of one invalidation share its nonce, and each needs a block of its own.
+        let nonce_of_all = call.nonce ^ SipHasher13::new().hash(&call.id);
         let mut ids = call.more;
         ids.push(call.id);
+        let has_other_shape = self.has_other_shape(&ids);
         match call.round {
             Round::Block => {
                 let until = Instant::now() + self.shared().context.config.request_patience;
                 let block = Block { until, caller: call.caller };
                 for id in &ids {
                     self.store.block(id.clone(), call.nonce, block.clone());
+                }
+                if has_other_shape {
+                    self.warn_of_other_shape();
+                    self.store.block(ALL_KEYS, nonce_of_all, block);
                 }
                 if counts {
                     let invalidated = if ids == [ALL_KEYS] { Invalidated::All } else { Invalidated::Keys(ids) };
@@ -147,9 +160,27 @@ impl Local {
                 for id in ids {
                     counts &= self.store.unblock(id, call.nonce);
                 }
+                if has_other_shape {
+                    counts &= self.store.unblock(ALL_KEYS, nonce_of_all);
+                }
             }
         }
         counts
+    }
+
+    /// Returns whether one of `ids` may stand for a key that has another id at this node.
+    pub(super) fn has_other_shape(&self, ids: &[Bytes]) -> bool {
+        ids.iter().any(|id| *id != ALL_KEYS && (self.loaders.shape_of)(id) == KeyShape::Other)
+    }
+
+    fn warn_of_other_shape(&self) {
+        if let Some(times) = self.warnings.other_shape.admit(self.shared().context.uptime()) {
+            tracing::warn!(
+                cache = self.settings.name,
+                times,
+                "an invalidated key has another type; emptying the cache"
+            );
+        }
     }
 
     /// Ends the blocks of invalidations whose callers have died or given up.

@@ -179,14 +179,18 @@ impl Local {
             return;
         }
         let cache = &self.settings.name;
-        match &replay.keys {
+        let keys = match &replay.keys {
+            Invalidated::Keys(ids) if self.has_other_shape(ids) => &Invalidated::All,
+            keys => keys,
+        };
+        match keys {
             _ if self.store.usage().entries == 0 => {}
             Invalidated::Keys(keys) => {
                 info!(cache, peer = %peer.node, keys = keys.len(), "dropping the keys of missed invalidations")
             }
             Invalidated::All => info!(cache, peer = %peer.node, "missed an invalidation; emptying the cache"),
         }
-        self.store.remove(&replay.keys);
+        self.store.remove(keys);
         // That peer has finished or repeated its invalidations without this node.
         self.store.end_blocks(|block| block.caller.as_ref().is_some_and(|caller| caller.node == peer.node));
     }

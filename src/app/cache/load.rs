@@ -13,7 +13,7 @@ use super::{
     key::key_text,
     local::{Loaded, Local},
     messages::Get,
-    settings::{LoadContext, Loader},
+    settings::{Answer, LoadContext, Loader},
     slots,
 };
 use crate::{
@@ -26,13 +26,18 @@ use crate::{
 struct Running<'a>(&'a Local, u64);
 
 impl Local {
-    /// Calls `loader` once, and returns a result for each of `gets`.
-    pub(super) async fn run_loader(&self, loader: &Loader, gets: &[Get]) -> Vec<Loaded> {
+    pub(super) async fn load_one(&self, get: &Get) -> Loaded {
+        let mut results = self.run_loader(&self.loaders.single, std::slice::from_ref(get)).await;
+        results.remove(0).expect("only a batch loader leaves a key open")
+    }
+
+    /// Calls `loader` once, and returns a result for each of `gets`, unless its answer is [unknown](Answer::Unknown).
+    pub(super) async fn run_loader(&self, loader: &Loader, gets: &[Get]) -> Vec<Option<Loaded>> {
         let shared = self.shared();
         let request_timeout = shared.context.config.request_patience;
         let Ok(slot) = timeout(request_timeout, self.slots.acquire()).await else {
             let reason = format!("timed out waiting for one of max_concurrent_loads {}", self.subject(&gets[0]));
-            return vec![Err(self.failure(&gets[0], 0, reason)); gets.len()];
+            return vec![Some(Err(self.failure(&gets[0], 0, reason))); gets.len()];
         };
         let number = self.counts.loads.fetch_add(gets.len() as u64, Relaxed);
         self.loads().running.insert(number, (shared.context.uptime(), gets[0].key.clone()));
@@ -59,18 +64,25 @@ impl Local {
                 self.loads().failures.succeeded();
                 gets.iter()
                     .zip(values)
-                    .map(|(get, (id, value))| self.entry_of(get, value, context.ttl_of(&id)))
+                    .map(|(get, (id, answer))| match answer {
+                        Answer::Known(value) => Some(self.entry_of(get, value, context.ttl_of(&id))),
+                        Answer::Unknown => None,
+                    })
                     .collect()
             }
-            Err(reason) => vec![Err(self.failure(&gets[0], gets.len(), reason)); gets.len()],
+            Err(reason) => vec![Some(Err(self.failure(&gets[0], gets.len(), reason))); gets.len()],
         }
     }
 
     fn entry_of(&self, get: &Get, value: Option<Value>, own_ttl: Option<Duration>) -> Loaded {
-        let encoded = value.as_ref().map(self.codec.encode).transpose();
-        let encoded = encoded.map_err(|error| {
-            self.failure(get, 1, format!("the value cannot be encoded: {error} {}", self.subject(get)))
-        })?;
+        let unencodable =
+            |error| self.failure(get, 1, format!("the value cannot be encoded: {error} {}", self.subject(get)));
+        let encoded = value.as_ref().map(self.codec.encode).transpose().map_err(unencodable)?;
+        // A test then sees what other nodes would get, such as the default of a skipped field.
+        let value = match &encoded {
+            Some(encoded) if self.home.is_under_test => Some((self.codec.decode)(encoded).map_err(unencodable)?),
+            _ => value,
+        };
         let default_ttl = self.settings.ttl_of(value.as_ref());
         let encoded = encoded.unwrap_or_default();
         Ok(self.weighed(Entry::new(value, &encoded, own_ttl, default_ttl), encoded.len()))

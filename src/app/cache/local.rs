@@ -92,6 +92,7 @@ pub(super) struct Warnings {
     pub(super) alone: LogThrottle,
     pub(super) load_failed: LogThrottle,
     pub(super) not_invalidated: LogThrottle,
+    pub(super) other_shape: LogThrottle,
     too_large: LogThrottle,
 }
 

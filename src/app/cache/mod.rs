@@ -60,7 +60,7 @@ pub use self::{
     builder::CacheBuilder,
     error::CacheError,
     handle::Cache,
-    settings::{Cacheable, LoadContext},
+    settings::{CacheKey, Cacheable, LoadContext},
     write::Written,
 };
 pub use crate::core::services::CacheUsage;

@@ -268,7 +268,7 @@ impl Local {
 
     pub(super) async fn on_get(self: Arc<Self>, _: Key, mut get: Get) -> Found {
         let Some(arrival) = self.admit(get.purpose.is_some()).await else { return Found::Nothing };
-        if !(self.loaders.understands)(&get.key) {
+        if !(self.loaders.understands)(&get.key, &get.id) {
             return Found::Nothing;
         }
         get.purpose.get_or_insert(Purpose::Read);
@@ -279,7 +279,7 @@ impl Local {
         let mut replies: Vec<_> = gets.iter().map(|_| Some(Found::Nothing)).collect();
         let Some(arrival) = self.admit(true).await else { return replies };
         let (places, gets): (Vec<usize>, Vec<Get>) =
-            gets.into_iter().enumerate().filter(|(_, get)| (self.loaders.understands)(&get.key)).unzip();
+            gets.into_iter().enumerate().filter(|(_, get)| (self.loaders.understands)(&get.key, &get.id)).unzip();
         let mut bytes = 0;
         for (place, loaded) in places.into_iter().zip(join_all(self.read_many(&gets, Role::Leader, true)).await) {
             let found = (bytes <= value::BYTES_MAX).then(|| arrival.reply(loaded));

@@ -172,7 +172,7 @@ impl Local {
         let group = self.group();
         let Some(from) = group.on(&call.from) else { return false };
         let mut ids = call.ids;
-        ids.retain(|id| !self.store.peek(id).is_some_and(|held| held.is_fresh(Instant::now())));
+        ids.retain(|id| !self.store.peek(id).is_some_and(|held| held.is_fresh(Instant::now())) && self.may_hold(id));
         while !ids.is_empty() {
             let Some(copied) = self.copy_some(from, &ids).await else { return false };
             ids.drain(..copied);

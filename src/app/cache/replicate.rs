@@ -9,6 +9,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{
+    key::KeyShape,
     local::{Local, ring_key},
     messages::{Peek, Replicate},
 };
@@ -28,6 +29,9 @@ impl Local {
     }
 
     pub(super) async fn on_replicate(self: Arc<Self>, _: Key, Replicate { id, from }: Replicate) {
+        if !self.may_hold(&id) {
+            return;
+        }
         let local = self.clone();
         let copy = async move {
             let group = local.group();
@@ -44,6 +48,11 @@ impl Local {
             Ok(())
         };
         let _ = self.detached(Box::pin(copy)).await;
+    }
+
+    /// Returns whether this node may keep a copy. Its own invalidations would miss a key of another shape.
+    pub(super) fn may_hold(&self, id: &[u8]) -> bool {
+        (self.loaders.shape_of)(id) == KeyShape::Own
     }
 
     pub(super) fn owners(&self, group: &Group, id: &[u8]) -> Vec<Participant> {

@@ -1,9 +1,6 @@
 //! Registers a cache with a node, and runs its background work.
 
-use std::{
-    any::Any,
-    sync::{Arc, Once},
-};
+use std::{any::Any, sync::Arc};
 
 use arc_swap::ArcSwap;
 
@@ -27,14 +24,13 @@ pub(super) struct Definition {
     pub(super) settings: Settings,
     /// The cache on each node of this process that has it.
     pub(super) nodes: ArcSwap<Vec<Arc<Local>>>,
-    pub(super) unstable_key_warning: Once,
     pub(super) loaders: Loaders,
     codec: ValueCodec,
 }
 
 impl Definition {
     pub(super) fn new(settings: Settings, loaders: Loaders, codec: ValueCodec) -> Self {
-        Self { settings, nodes: ArcSwap::default(), loaders, codec, unstable_key_warning: Once::new() }
+        Self { settings, nodes: ArcSwap::default(), loaders, codec }
     }
 }
 

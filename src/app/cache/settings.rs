@@ -12,14 +12,24 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     codec::Value,
-    key::{ALL_KEYS, KeyId},
+    key::{ALL_KEYS, KeyId, KeyShape},
 };
 use crate::{client::Client, core::membership::ServiceId, provider::BoxError};
 
-/// The bounds on the keys and values of a [`Cache`](crate::Cache). Every owned serde type has them.
+/// The bounds on the values of a [`Cache`](crate::Cache). Every owned serde type has them.
 pub trait Cacheable: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Cacheable for T {}
+
+/// The bounds on the keys of a [`Cache`](crate::Cache). A key is compared with its decoded copy, so that no two share a value.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is the key of a cache, so it must implement `PartialEq`, `Serialize`, `Deserialize`, `Send` and `Sync`",
+    note = "add `#[derive(PartialEq, serde::Serialize, serde::Deserialize)]` to it"
+)]
+pub trait CacheKey: Cacheable + PartialEq {}
+
+#[diagnostic::do_not_recommend]
+impl<T: Cacheable + PartialEq> CacheKey for T {}
 
 /// The second argument of a cache's loader.
 #[derive(Debug, Clone)]
@@ -62,10 +72,17 @@ impl LoadContext {
     }
 }
 
+/// What a loader has said about a key.
+pub(super) enum Answer {
+    /// Its value, or its absence.
+    Known(Option<Value>),
+    /// A batch loader has not returned it, but a key that was not asked for, which may be another spelling of it.
+    Unknown,
+}
+
 /// Loads the values of encoded keys, in their order. The id of each is that of this node's key type.
-pub(super) type Loader = Arc<
-    dyn Fn(Vec<Bytes>, LoadContext) -> BoxFuture<'static, Result<Vec<(Bytes, Option<Value>)>, BoxError>> + Send + Sync,
->;
+pub(super) type Loader =
+    Arc<dyn Fn(Vec<Bytes>, LoadContext) -> BoxFuture<'static, Result<Vec<(Bytes, Answer)>, BoxError>> + Send + Sync>;
 
 /// Returns the memory of a value, given the size of its encoding.
 pub(super) type Weigher = Arc<dyn Fn(&Value, usize) -> usize + Send + Sync>;
@@ -77,8 +94,9 @@ pub(super) struct Loaders {
     pub(super) single: Loader,
     pub(super) batch: Option<Loader>,
     pub(super) weigher: Option<Weigher>,
-    pub(super) understands: fn(&[u8]) -> bool,
-    pub(super) is_stable: fn(&[u8]) -> bool,
+    /// Takes an encoded key and its id.
+    pub(super) understands: fn(&[u8], &[u8]) -> bool,
+    pub(super) shape_of: fn(&[u8]) -> KeyShape,
 }
 
 /// See the methods of [`CacheBuilder`](crate::CacheBuilder).

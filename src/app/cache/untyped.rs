@@ -37,7 +37,7 @@ pub(super) trait KeyList: Sync {
     fn count(&self) -> usize;
     fn id(&self, place: usize) -> Result<KeyId, CacheError>;
     /// Encodes a key as the loader's argument.
-    fn encode(&self, place: usize) -> Result<Bytes, String>;
+    fn encode(&self, place: usize) -> Result<Bytes, CacheError>;
 }
 
 impl UntypedCache {
@@ -52,7 +52,7 @@ impl UntypedCache {
 
     /// Reads an encoded key that was no hit.
     pub(super) fn get(&self, id: &KeyId, key: Bytes) -> BoxFuture<'_, Result<Option<Value>, CacheError>> {
-        let get = self.request(id, key);
+        let get = request(id, key);
         async move { self.with_local(Arc::clone)?.get(get).await.inspect_err(note_failure) }.boxed()
     }
 
@@ -70,9 +70,9 @@ impl UntypedCache {
                 let id = keys.id(place)?;
                 let hit = local.hit(&id.0);
                 if hit.is_none() {
-                    let key = keys.encode(place).map_err(CacheError::Key)?;
+                    let key = keys.encode(place)?;
                     places.push(place);
-                    misses.push(self.request(&id, key));
+                    misses.push(request(&id, key));
                 }
                 values.push(hit.flatten());
             }
@@ -89,10 +89,8 @@ impl UntypedCache {
     pub(super) fn ids(&self, keys: &dyn KeyList) -> Result<Vec<Bytes>, CacheError> {
         let mut ids = Vec::with_capacity(keys.count());
         for place in 0..keys.count() {
-            if let Ok(encoded) = keys.encode(place) {
-                self.check_stability(&encoded);
-            }
             ids.push(keys.id(place)?.to_bytes());
+            keys.encode(place)?;
         }
         ids.sort_unstable();
         ids.dedup();
@@ -129,23 +127,6 @@ impl UntypedCache {
         Box::new(Registration::new(self.definition.clone(), handle))
     }
 
-    fn request(&self, id: &KeyId, key: Bytes) -> Get {
-        self.check_stability(&key);
-        Get { id: id.to_bytes(), key, purpose: Some(Purpose::Read) }
-    }
-
-    fn check_stability(&self, encoded: &[u8]) {
-        let warning = &self.definition.unstable_key_warning;
-        if !warning.is_completed() && !(self.definition.loaders.is_stable)(encoded) {
-            warning.call_once(|| {
-                tracing::warn!(
-                    cache = self.settings().name,
-                    "a key does not serialize alike each time, so invalidations can miss it; use no HashMap or HashSet in it"
-                );
-            });
-        }
-    }
-
     fn with_local<T>(&self, read: impl FnOnce(&Arc<Local>) -> T) -> Result<T, CacheError> {
         let is_chosen = |local: &&Arc<Local>| match &self.node {
             _ if !local.shared().context.is_running() => false,
@@ -155,6 +136,10 @@ impl UntypedCache {
         let found = self.definition.nodes.load().iter().find(is_chosen).map(read);
         found.ok_or_else(|| CacheError::NotRunning(self.definition.settings.name.clone()))
     }
+}
+
+fn request(id: &KeyId, key: Bytes) -> Get {
+    Get { id: id.to_bytes(), key, purpose: Some(Purpose::Read) }
 }
 
 /// Keeps a durable handler that passes `error` on from recording it for an idempotency key.

@@ -1,13 +1,13 @@
 //! The first half of a call: it waits for its turn, and for the actor's state. All of that can be given up without an effect.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use tokio::{sync::oneshot, time::timeout};
 use tracing::{Instrument, Span, debug, warn};
 
 use super::{
-    definition::{DurableError, Response},
+    definition::{DurableError, ReplyLine, Response},
     host::Host,
     instance::{Instance, Reading, Slot, Standing, Turn},
     monitor::Unfit,
@@ -31,23 +31,19 @@ pub(super) enum Refusal {
     Unfit(Unfit),
     NotApplied(String),
     /// Its idempotency key has an outcome.
-    Recorded(Result<Payload, DurableError>),
+    Recorded(Result<ReplyLine, DurableError>),
 }
 
 /// A call as it has arrived.
 struct Arrival {
-    terms: Option<Terms>,
     idempotency_key: Option<String>,
     is_read: bool,
     request: Payload,
-    /// A field of the request that this node's type lacks.
-    dropped: Option<String>,
     span: Span,
 }
 
 impl Host {
-    /// Answers a message. `dropped` is a field of its request that this node's type lacks.
-    pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order, dropped: Option<String>) -> Outcomes {
+    pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order) -> Outcomes {
         let mut idempotency_key = None;
         let is_read = matches!(order, Order::Read(..));
         let (request, terms, confirms) = match order {
@@ -66,7 +62,7 @@ impl Host {
         let own_key = key.clone();
         let mut call = self.meter.begin_call(key.clone());
         let span = spans::handle(self.name(), &key, &self.shared().context.name);
-        let arrival = Arrival { terms, idempotency_key, is_read, request, dropped, span: span.clone() };
+        let arrival = Arrival { idempotency_key, is_read, request, span: span.clone() };
         let admission = async move {
             match self.admit(&own_key, arrival, &mut call).await {
                 Ok((handled, response)) => {
@@ -92,7 +88,7 @@ impl Host {
         arrival: Arrival,
         call: &mut MeteredCall,
     ) -> Result<(oneshot::Receiver<()>, oneshot::Receiver<Response>), Refusal> {
-        let Arrival { terms, idempotency_key, is_read, request, dropped, span } = arrival;
+        let Arrival { idempotency_key, is_read, request, span } = arrival;
         if !self.monitor.is_settled() {
             self.check_fitness()?;
             self.monitor.settle().boxed().await.map_err(Refusal::Unfit)?;
@@ -100,9 +96,6 @@ impl Host {
         self.check_fitness()?;
         let instance = self.enter(key).ok_or(Refusal::Elsewhere)?;
         call.enqueue(&instance.activity);
-        if let Some(field) = &dropped {
-            self.check_version(field, terms)?;
-        }
         let (turn, cause) = match idempotency_key {
             None => (self.prepare(&instance).await?, if is_read { Cause::Read } else { Cause::Call }),
             Some(key) => {
@@ -117,9 +110,6 @@ impl Host {
             drop(turn);
             drop(instance);
             return Err(self.wait_for_majority().boxed().await);
-        }
-        if let Some(field) = dropped {
-            self.report_dropped(&field);
         }
         Ok(instance.start(turn, Job { request, cause, span }))
     }
@@ -142,31 +132,8 @@ impl Host {
         Refusal::NotApplied(reason)
     }
 
-    /// Refuses a request that this node would misread, if its caller has said so by a higher version.
-    fn check_version(&self, field: &str, terms: Option<Terms>) -> Result<(), Refusal> {
-        let own = self.settings.version;
-        match terms.map(|terms| terms.version) {
-            Some(version) if version > own => Err(Refusal::NotApplied(format!(
-                "the request of version {version} has the field {field}, which version {own} on {} lacks; \
-                 repeat it after the deployment",
-                self.shared().context.name
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    fn report_dropped(&self, field: &str) {
-        self.shared().context.services.actor_fields_dropped.fetch_add(1, Relaxed);
-        self.warnings.dropped_field.get_or_init(|| {
-            warn!(
-                actor = self.name(),
-                field, "a request has a field that this node ignores; increase VERSION to refuse such calls"
-            );
-        });
-    }
-
     /// Returns the result of a call that does not run, or `None` if its caller should look for another host.
-    fn refuse(&self, refusal: Refusal, terms: Option<Terms>) -> Option<Result<Payload, DurableError>> {
+    fn refuse(&self, refusal: Refusal, terms: Option<Terms>) -> Option<Result<ReplyLine, DurableError>> {
         let group = self.group();
         let me = group.view.me();
         // Release 0.5.0 would send the call here again.
@@ -206,14 +173,14 @@ impl Host {
         }
     }
 
-    fn replay(&self, key: &str, request: &[u8], record: &[u8]) -> Result<Payload, DurableError> {
+    fn replay(&self, key: &str, request: &[u8], record: &[u8]) -> Result<ReplyLine, DurableError> {
         let unreadable = |error| DurableError::Unknown(format!("cannot decode the recorded outcome: {error}"));
         let recorded: RecordedOutcome = ciborium::from_reader(record).map_err(|error| unreadable(error.to_string()))?;
         if !self.behavior.is_same_request(request, &recorded.request) {
             return Err(DurableError::KeyReused(key.to_owned()));
         }
         let reply = recorded.result.map_err(DurableError::Handler)?;
-        self.behavior.decode_reply(&reply).map_err(unreadable)
+        self.behavior.decode_reply(&reply).and_then(|reply| self.behavior.reply_line(reply)).map_err(unreadable)
     }
 
     /// Waits until the state is loaded, and `rows` have no unsaved change.

@@ -2,26 +2,21 @@
 
 use std::{any::type_name, cmp::Ordering, marker::PhantomData, time::Duration};
 
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::{
-    definition::{Context, Durable, Response, protocol},
+    definition::{Context, Durable, ReplyLine, Response, protocol},
     outbox::DELAY_MAX,
     record::{OldState, Snapshot, decode_message},
 };
 use crate::{
     app::{
-        encoding::{
-            digest::is_equivalent,
-            json,
-            message::{self, Accepted},
-            size,
-            value::{self, Format},
-        },
-        key_actors::{Order, Outcome, Payload, Protocol},
+        encoding::{digest::is_equivalent, json, message, round_trip::Original, size},
+        key_actors::{Order, Outcome, Payload, Protocol, decode_order},
     },
-    provider::{BoxError, reply_line},
+    provider::{BoxError, reply_line, success_line},
 };
 
 /// Leaves room for the envelope within the 4 MiB of a reply.
@@ -44,16 +39,15 @@ pub(super) struct Settings {
 
 /// A [`Durable`] type without its types. Each [`Payload`] is a state, unless it is named otherwise.
 pub(super) trait Behavior: Send + Sync {
-    /// Also returns the path of a field that this type's request lacks.
-    fn decode_order(&self, encoded: &[u8]) -> Result<(Order, Option<String>), String>;
-    /// A reply is a [`Response`].
-    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8>;
+    fn decode_order(&self, encoded: &[u8]) -> Result<Order, String>;
+    /// Encodes a reply as its caller gets it.
+    fn reply_line(&self, reply: Payload) -> Result<ReplyLine, String>;
     /// Returns the state of a stored record, or the default.
     fn load(&self, record: Option<&[u8]>) -> anyhow::Result<Payload>;
     /// Returns a stored state of this version in JSON, unless that would not show all of it.
     fn readable(&self, stored: &OldState) -> Option<Bytes>;
-    fn snapshot(&self, state: &Payload) -> Result<Snapshot, String>;
-    fn decode(&self, encoded: &[u8]) -> Result<Payload, String>;
+    fn snapshot(&self, state: &Payload, record: Option<&[u8]>) -> Result<Snapshot, String>;
+    fn restore(&self, snapshot: &mut Snapshot) -> Result<Payload, String>;
     /// See [`Snapshot::update`].
     fn update(&self, snapshot: &mut Snapshot, state: &Payload) -> Result<Option<Bytes>, String>;
     fn decoded_bytes(&self, state: &Payload) -> usize;
@@ -102,40 +96,42 @@ impl Response {
         Outcome::Reply(Payload::new(self))
     }
 
-    fn typed<R: 'static>(untyped: Payload) -> Response<R> {
-        let Self { result, should_repeat } = untyped.downcast();
-        Response { result: result.map(Payload::downcast), should_repeat }
+    /// Encodes an outcome whose reply is a `Response`.
+    pub(super) fn encode_outcome(outcome: Result<Outcome, BoxError>) -> Vec<u8> {
+        let outcome = outcome.map(|outcome| outcome.map(Payload::downcast::<Self>));
+        if let Ok(Outcome::Reply(Self { result: Ok(ReplyLine(line)), .. })) = outcome {
+            return line;
+        }
+        let without_reply = |Self { result, should_repeat }| Response { result: result.map(drop), should_repeat };
+        reply_line(outcome.map(|outcome| outcome.map(without_reply)))
+    }
+}
+
+fn load<D: Durable>(record: Option<&[u8]>) -> anyhow::Result<D> {
+    let Some(record) = record else { return Ok(D::default()) };
+    let old = OldState::parse(record)?;
+    let version = old.version();
+    match version.cmp(&D::VERSION) {
+        Ordering::Less => D::migrate(&old).with_context(|| format!("cannot migrate it from version {version}")),
+        Ordering::Equal => old
+            .decode()
+            .map_err(|error| anyhow!("{error:#}; finish the deployment, or increase VERSION and migrate it")),
+        Ordering::Greater => bail!("it has version {version}, but this node knows only {}", D::VERSION),
     }
 }
 
 impl<D: Durable> Behavior for Typed<D> {
-    fn decode_order(&self, encoded: &[u8]) -> Result<(Order, Option<String>), String> {
-        let order: Order<D::Request> = message::decode(encoded)?;
-        let borrowed = order.with_borrowed_request();
-        let again = if message::is_cbor(encoded) {
-            Format::Cbor.encode(&borrowed).ok()
-        } else {
-            serde_json::to_vec(&borrowed).ok().map(Bytes::from)
-        };
-        let dropped = again.and_then(|again| message::dropped_field(encoded, &again));
-        Ok((order.map(Payload::new), dropped))
+    fn decode_order(&self, encoded: &[u8]) -> Result<Order, String> {
+        decode_order::<D::Request>(encoded)
     }
 
-    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8> {
-        reply_line(outcome.map(|outcome| outcome.map(Response::typed::<D::Reply>)), accepted)
+    fn reply_line(&self, reply: Payload) -> Result<ReplyLine, String> {
+        let response = Response::<D::Reply> { result: Ok(reply.downcast()), should_repeat: false };
+        success_line(Outcome::Reply(response)).map(ReplyLine)
     }
 
     fn load(&self, record: Option<&[u8]>) -> anyhow::Result<Payload> {
-        let Some(record) = record else { return Ok(Payload::new(D::default())) };
-        let old = OldState::parse(record)?;
-        let state: D = match old.version().cmp(&D::VERSION) {
-            Ordering::Less => D::migrate(&old)?,
-            Ordering::Equal => old.decode()?,
-            Ordering::Greater => {
-                anyhow::bail!("it has version {}, but this node knows only {}", old.version(), D::VERSION)
-            }
-        };
-        Ok(Payload::new(state))
+        load::<D>(record).map(Payload::new)
     }
 
     fn readable(&self, stored: &OldState) -> Option<Bytes> {
@@ -143,16 +139,16 @@ impl<D: Durable> Behavior for Typed<D> {
         json::readable(stored.encoded(), &state)
     }
 
-    fn snapshot(&self, state: &Payload) -> Result<Snapshot, String> {
-        Snapshot::of(state.downcast_ref::<D>())
+    fn snapshot(&self, state: &Payload, record: Option<&[u8]>) -> Result<Snapshot, String> {
+        Snapshot::of(state.downcast_ref::<D>(), record)
     }
 
-    fn decode(&self, encoded: &[u8]) -> Result<Payload, String> {
-        value::decode::<D>(encoded).map(Payload::new)
+    fn restore(&self, snapshot: &mut Snapshot) -> Result<Payload, String> {
+        snapshot.restore(load::<D>).map(Payload::new)
     }
 
     fn update(&self, snapshot: &mut Snapshot, state: &Payload) -> Result<Option<Bytes>, String> {
-        snapshot.update(D::VERSION, state.downcast_ref::<D>())
+        snapshot.update(D::VERSION, &Original::new(state.downcast_ref::<D>()))
     }
 
     fn decoded_bytes(&self, state: &Payload) -> usize {
@@ -164,7 +160,7 @@ impl<D: Durable> Behavior for Typed<D> {
     }
 
     fn encode_request(&self, request: &Payload) -> Result<Bytes, String> {
-        message::encode(request.downcast_ref::<D::Request>(), Accepted::JsonOrCbor, RECORDED_BYTES_MAX)
+        message::encode(request.downcast_ref::<D::Request>(), RECORDED_BYTES_MAX)
     }
 
     fn is_same_request(&self, first: &[u8], second: &[u8]) -> bool {
@@ -174,7 +170,7 @@ impl<D: Durable> Behavior for Typed<D> {
     }
 
     fn encode_reply(&self, reply: &Payload) -> Result<Bytes, String> {
-        message::encode(reply.downcast_ref::<D::Reply>(), Accepted::JsonOrCbor, RECORDED_BYTES_MAX)
+        message::encode(reply.downcast_ref::<D::Reply>(), RECORDED_BYTES_MAX)
     }
 
     fn decode_reply(&self, encoded: &[u8]) -> Result<Payload, String> {

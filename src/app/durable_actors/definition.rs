@@ -20,7 +20,7 @@ use super::{
     record::{OldState, encode_message},
 };
 use crate::{
-    app::key_actors::{ActorContext, IdType, Payload, Protocol},
+    app::key_actors::{ActorContext, IdType, Protocol},
     client::{Client, HandlerRun},
     core::services::change::MessageId,
 };
@@ -32,8 +32,7 @@ use crate::{
 pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The type's name on all nodes and in the store: letters, digits, `.`, `-` and `_`. Other actors and messages need other names.
     const NAME: &'static str;
-    /// The version that is stored with the state. A node refuses calls to a state of a later version, and requests of a later version
-    /// with a field that it lacks.
+    /// The version that is stored with the state. A node refuses calls to a state of a later version.
     const VERSION: u16 = 1;
     /// Whether a call that changes nothing, or fails, is confirmed against the store. Without that, it needs no round trip, but
     /// may see an outdated state after a partition, a pause or a save with an unknown outcome.
@@ -77,7 +76,7 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     ) -> impl Future<Output = anyhow::Result<Self::Reply>> + Send;
 
     /// Converts the state of an earlier [version](Durable::VERSION). The result is saved with the next change, so it must be
-    /// deterministic, as must the defaults of the state and its fields.
+    /// deterministic, as must the defaults of the state and its fields. [`OldState::decode_renamed`] renames fields.
     ///
     /// # Errors
     /// Calls to this actor fail, and the stored state stays.
@@ -314,16 +313,20 @@ pub enum DurableError {
     KeyReused(String),
 }
 
+/// The whole answer to a successful call, encoded. That precedes the save, so that a reply which cannot travel undoes its call.
+#[derive(Default)]
+pub(super) struct ReplyLine(pub(super) Vec<u8>);
+
 /// What the caller's node gets.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Response<R = Payload> {
+pub(super) struct Response<R = ReplyLine> {
     pub(super) result: Result<R, DurableError>,
     /// Whether the call may be handled again, and that is likely to give a better result.
     pub(super) should_repeat: bool,
 }
 
 pub(super) fn protocol<D: Durable>() -> &'static Protocol {
-    &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, D::VERSION) }
+    &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME) }
 }
 
 fn unencodable(error: String) -> SendError {

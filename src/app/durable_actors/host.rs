@@ -72,7 +72,6 @@ pub(super) struct Warnings {
     pub(super) poll_failed: LogThrottle,
     pub(super) gone_back: LogThrottle,
     pub(super) yielded: LogThrottle,
-    pub(super) dropped_field: std::sync::OnceLock<()>,
 }
 
 pub(super) struct Table {

@@ -259,7 +259,7 @@ impl PendingMessage {
     ///
     /// # Errors
     /// It is no `R`, or has a field that `R` lacks.
-    pub fn request<R: Serialize + DeserializeOwned>(&self) -> anyhow::Result<R> {
+    pub fn request<R: Serialize + DeserializeOwned + Send>(&self) -> anyhow::Result<R> {
         decode_message(&self.body).map_err(anyhow::Error::msg)
     }
 

@@ -1,7 +1,9 @@
 //! The stored form of a state: a CBOR map with the type's `version`, the `fields` that a reader must know, and the encoded `state`.
 //! A message has the same form.
 
-use anyhow::{anyhow, ensure};
+use std::any::type_name;
+
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -10,7 +12,7 @@ use crate::app::{
         digest::Digest,
         fields::Fields,
         needed,
-        round_trip::{Fidelity, Original},
+        round_trip::{BestEncoding, Original},
         value::{self, Format},
     },
     services::calls,
@@ -36,20 +38,42 @@ impl OldState {
     ///
     /// # Errors
     /// It is no `T`, or has a field or variant that `T` would drop. A field that was never set does not count.
-    pub fn decode<T: Serialize + DeserializeOwned>(&self) -> anyhow::Result<T> {
+    pub fn decode<T: Serialize + DeserializeOwned + Send>(&self) -> anyhow::Result<T> {
         let state: T = self.decode_lossy()?;
-        ensure!(
-            self.is_kept_by(&state),
-            "it has fields that this type lacks; finish the deployment, or increase VERSION and migrate it"
-        );
-        Ok(state)
+        if self.is_kept_by(&state) {
+            return Ok(state);
+        }
+        if type_name::<T>() == type_name::<serde_json::Value>() {
+            bail!("it has bytes, as a UUID has, which serde_json::Value cannot hold; use OldState::decode_renamed");
+        }
+        Err(lacks_fields(value::dropped_field(&self.state, &state)))
+    }
+
+    /// Decodes it as `T`, after giving fields new names, as in `old.decode_renamed(&[("note", "remark")])`.
+    ///
+    /// Each pair has the path of a field and its new name. `"lines.note"` is a field of `lines` or of its elements, and
+    /// `"lines.*.note"` one of the values of a map. A state without the field stays as it is, so one list serves all earlier versions.
+    ///
+    /// # Errors
+    /// It is no `T` then, or has a field that `T` would drop, and that is not `None`.
+    pub fn decode_renamed<T: Serialize + DeserializeOwned + Send>(
+        &self,
+        renames: &[(&str, &str)],
+    ) -> anyhow::Result<T> {
+        let renamed = value::with_renamed_fields(&self.state, renames).map_err(anyhow::Error::msg)?;
+        let state: T = value::decode_changed(&renamed).map_err(anyhow::Error::msg)?;
+        let may_drop_any = self.fields == Fields::default();
+        match value::dropped_field(&renamed, &state) {
+            Some(field) if !may_drop_any => Err(lacks_fields(Some(field))),
+            _ => Ok(state),
+        }
     }
 
     /// Decodes it as `T`, and drops what `T` lacks.
     ///
     /// # Errors
     /// It is no `T`.
-    pub fn decode_lossy<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
+    pub fn decode_lossy<T: DeserializeOwned + Send>(&self) -> anyhow::Result<T> {
         value::decode_changed(&self.state).map_err(|error| anyhow!(error))
     }
 
@@ -83,6 +107,11 @@ impl OldState {
     }
 }
 
+fn lacks_fields(example: Option<String>) -> anyhow::Error {
+    let example = example.map(|field| format!(", such as `{field}`")).unwrap_or_default();
+    anyhow!("it has fields that this type lacks{example}")
+}
+
 /// The stored form of a call with an idempotency key. It has the whole request, because a hash would change with the request's type.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RecordedOutcome {
@@ -91,14 +120,16 @@ pub(super) struct RecordedOutcome {
     pub(super) result: Result<Bytes, String>,
 }
 
-pub(super) fn encode_message<T: Serialize + DeserializeOwned>(version: u16, request: &T) -> Result<Bytes, String> {
-    let original = Original::new::<T>(request);
-    let (encoded, fidelity) = original.encode(None)?;
-    build_record(version, &original, encoded, fidelity, fields_of_copy::<T>)
+pub(super) fn encode_message<T: Serialize + DeserializeOwned + Send>(
+    version: u16,
+    request: &T,
+) -> Result<Bytes, String> {
+    let original = Original::new(request);
+    Ok(build_record(version, &original, original.encode(None)?))
 }
 
 /// Fails if `T` would drop a part of the message.
-pub(super) fn decode_message<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+pub(super) fn decode_message<T: Serialize + DeserializeOwned + Send>(body: &[u8]) -> Result<T, String> {
     let record = OldState::parse(body).map_err(|error| error.to_string())?;
     let request: T = value::decode_changed(&record.state)?;
     if !record.is_kept_by(&request) {
@@ -107,87 +138,78 @@ pub(super) fn decode_message<T: Serialize + DeserializeOwned>(body: &[u8]) -> Re
     Ok(request)
 }
 
-fn build_record(
-    version: u16,
-    value: &Original<'_>,
-    state: Bytes,
-    fidelity: Fidelity,
-    fields_of_copy: FieldsOfCopy,
-) -> Result<Bytes, String> {
-    let fields = match fidelity {
-        Fidelity::Same => needed::fields(value, &state),
-        Fidelity::Changed => fields_of_copy(&state)?,
-    };
-    Ok(calls::encode(&OldState { version, fields, state }))
+fn build_record(version: u16, value: &Original<'_>, state: Bytes) -> Bytes {
+    let fields = needed::fields(value, &state);
+    calls::encode(&OldState { version, fields, state })
 }
 
 /// The latest state of an actor. It shows whether a call has changed the value, and undoes one that fails.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     state: Bytes,
-    /// Shows changes that the format of `state` hides, so that they get another format or a warning.
+    /// Shows changes that the format of `state` hides, so that they get another format or an error.
     digest: Digest,
+    /// Set while `state` does not decode to the value, which only a default or a migration can cause.
+    origin: Option<Box<Origin>>,
 }
 
-/// Returns the fields of an encoded state by decoding it.
-type FieldsOfCopy = fn(&[u8]) -> Result<Fields, String>;
+/// The record that a value was loaded from, if there was one.
+#[derive(Clone)]
+struct Origin(Option<Bytes>);
 
 impl Snapshot {
-    pub(super) fn of<T: Serialize + DeserializeOwned>(value: &T) -> Result<Self, String> {
-        let original = Original::new::<T>(value);
-        let (state, _) = original.encode(None)?;
-        Ok(Self { state, digest: original.digest() })
+    /// Takes a `value` that was loaded from `record`.
+    pub(super) fn of<T: Serialize + DeserializeOwned + Send>(value: &T, record: Option<&[u8]>) -> Result<Self, String> {
+        let original = Original::new(value);
+        let BestEncoding { bytes, change } = original.encode_best(None)?;
+        let origin = change.map(|_| Box::new(Origin(record.map(Bytes::copy_from_slice))));
+        Ok(Self { state: bytes, digest: original.digest(), origin })
     }
 
-    /// Returns the encoded value.
-    pub(super) fn state(&self) -> &Bytes {
-        &self.state
+    pub(super) fn size_bytes(&self) -> usize {
+        self.state.len()
+    }
+
+    /// Returns the value again, after a call has been undone.
+    pub(super) fn restore<T: Serialize + DeserializeOwned + Send>(
+        &mut self,
+        load: fn(Option<&[u8]>) -> anyhow::Result<T>,
+    ) -> Result<T, String> {
+        let value = match self.origin.as_deref() {
+            Some(Origin(record)) => load(record.as_deref()).map_err(|error| format!("{error:#}"))?,
+            None => value::decode(&self.state)?,
+        };
+        self.adopt_order(&Original::new(&value))?;
+        Ok(value)
+    }
+
+    /// Takes over the order of a copy's hash tables, which would otherwise count as a change.
+    fn adopt_order(&mut self, copy: &Original<'_>) -> Result<(), String> {
+        self.state = copy.encode_in(Format::of(&self.state).unwrap_or(Format::Cbor))?;
+        self.digest = copy.digest();
+        Ok(())
     }
 
     /// Takes `value` as the latest state, and returns its record if it has changed. An error leaves the snapshot as it was.
     ///
     /// An unchanged value is not decoded.
-    pub(super) fn update<T: Serialize + DeserializeOwned>(
-        &mut self,
-        version: u16,
-        value: &T,
-    ) -> Result<Option<Bytes>, String> {
-        self.update_untyped(version, &Original::new::<T>(value), fields_of_copy::<T>)
-    }
-
-    fn update_untyped(
-        &mut self,
-        version: u16,
-        value: &Original<'_>,
-        fields_of_copy: FieldsOfCopy,
-    ) -> Result<Option<Bytes>, String> {
+    pub(super) fn update(&mut self, version: u16, value: &Original<'_>) -> Result<Option<Bytes>, String> {
         let draft = Format::of(&self.state).and_then(|format| value.encode_in(format).ok());
         if value.digest() == self.digest && draft.as_ref().is_some_and(|draft| value::is_same(draft, &self.state)) {
             return Ok(None);
         }
-        let (state, fidelity) = value.encode(draft.as_ref())?;
-        if state == self.state {
-            self.digest = value.digest();
-            return Ok(None);
-        }
-        let record = build_record(version, value, state.clone(), fidelity, fields_of_copy)?;
-        *self = Self { state, digest: value.digest() };
-        Ok(Some(record))
+        let state = value.encode(draft.as_ref())?;
+        let is_stored = state == self.state && self.origin.is_none();
+        let record = (!is_stored).then(|| build_record(version, value, state.clone()));
+        *self = Self { state, digest: value.digest(), origin: None };
+        Ok(record)
     }
-}
-
-fn fields_of_copy<T: Serialize + DeserializeOwned>(state: &[u8]) -> Result<Fields, String> {
-    let copy = value::decode::<T>(state)?;
-    let copy = Original::new::<T>(&copy);
-    // The hash tables of the copy have another order than `state`.
-    let again = Format::of(state).and_then(|format| copy.encode_in(format).ok());
-    Ok(needed::fields(&copy, &again.unwrap_or_default()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::{
-        collections::{BTreeMap, HashMap},
+        collections::{BTreeMap, HashMap, HashSet},
         net::{IpAddr, SocketAddr},
     };
 
@@ -227,28 +249,26 @@ mod tests {
     /// Only JSON keeps it.
     type Login = Flat<BTreeMap<String, IpAddr>>;
 
-    /// Builds a record as for a state that its encoding changes.
-    fn encode<T: Serialize + DeserializeOwned>(version: u16, state: Bytes) -> Result<Bytes, String> {
-        let fields = fields_of_copy::<T>(&state)?;
-        Ok(calls::encode(&OldState { version, fields, state }))
+    fn snapshot<T: Serialize + DeserializeOwned + Send>(value: &T) -> Snapshot {
+        Snapshot::of(value, None).unwrap()
     }
 
-    /// Returns whether `R` loads `state`, whichever way its record is built.
-    #[track_caller]
-    fn loads<R: Serialize + DeserializeOwned>(state: &(impl Serialize + DeserializeOwned)) -> bool {
-        fn records<T: Serialize + DeserializeOwned>(state: &T) -> [Bytes; 2] {
-            let updated = Snapshot::of(&()).unwrap().update(1, state).unwrap().unwrap();
-            [updated, encode::<T>(1, value::encode(state).unwrap()).unwrap()]
-        }
-        let [first, second] = records(state).map(|record| OldState::parse(&record).unwrap().decode::<R>().is_ok());
-        assert_eq!(first, second);
-        first
+    fn update<T: Serialize + DeserializeOwned + Send>(snapshot: &mut Snapshot, value: &T) -> Option<Bytes> {
+        snapshot.update(2, &Original::new(value)).unwrap()
+    }
+
+    fn stored<T: Serialize + DeserializeOwned + Send>(state: &T) -> OldState {
+        OldState::parse(&update(&mut snapshot(&()), state).unwrap()).unwrap()
+    }
+
+    fn loads<R: Serialize + DeserializeOwned + Send>(state: &(impl Serialize + DeserializeOwned + Send)) -> bool {
+        stored(state).decode::<R>().is_ok()
     }
 
     #[test]
     fn the_stored_form_is_pinned() {
         let record = b"\xa3gversion\x02ffields@estateB\x00\x07";
-        assert_eq!(encode::<u8>(2, value::encode(&7).unwrap()).unwrap(), &record[..]);
+        assert_eq!(update(&mut snapshot(&0), &7).unwrap(), &record[..]);
         assert_eq!(OldState::parse(record).unwrap().decode::<f64>().unwrap(), 7.0);
         assert_eq!(encode_message(2, &7).unwrap(), &record[..]);
         let outcome = RecordedOutcome { request: "1".into(), result: Ok("2".into()) };
@@ -289,23 +309,52 @@ mod tests {
     #[test]
     fn a_snapshot_ignores_the_order_of_a_hash_map() {
         let map = |last| (0..50).map(|id| (id, id == last)).collect::<HashMap<u8, _>>();
-        let mut snapshot = Snapshot::of(&map(1)).unwrap();
-        assert_eq!(snapshot.update(1, &map(1)), Ok(None));
-        assert!(snapshot.update(1, &map(2)).unwrap().is_some());
-        assert_eq!(value::decode(snapshot.state()), Ok(map(2)));
+        let mut snapshot = snapshot(&map(1));
+        assert_eq!(update(&mut snapshot, &map(1)), None);
+        assert!(update(&mut snapshot, &map(2)).is_some());
+        assert_eq!(snapshot.restore(|_| bail!("it is not loaded again")), Ok(map(2)));
+    }
+
+    #[test]
+    fn a_restored_set_is_unchanged() {
+        let mut snapshot = snapshot(&(0..50).collect::<HashSet<u8>>());
+        let copy: HashSet<u8> = snapshot.restore(|_| bail!("it is not loaded again")).unwrap();
+        assert_eq!(update(&mut snapshot, &copy), None);
+    }
+
+    #[test]
+    fn a_loaded_value_that_no_format_keeps_is_restored_exactly_and_not_saved() {
+        let mut snapshot = snapshot(&(Some(None::<u8>), 1));
+        let value = snapshot.restore(|_| Ok((Some(None::<u8>), 1))).unwrap();
+        assert_eq!((value, update(&mut snapshot, &value)), ((Some(None), 1), None));
+        assert!(snapshot.update(1, &Original::new(&(Some(None::<u8>), 2))).is_err());
+        assert!(update(&mut snapshot, &(None::<Option<u8>>, 1)).is_some());
+    }
+
+    #[test]
+    fn a_renamed_field_keeps_its_bytes_and_no_other_is_dropped() {
+        #[derive(Debug, Serialize, Deserialize)]
+        struct Renamed {
+            key: Bytes,
+        }
+        let old = stored(&BTreeMap::from([("id".to_owned(), Some(Bytes::from("7"))), ("unset".to_owned(), None)]));
+        let old = OldState { fields: Fields::of(&Old::default()), ..old };
+        assert_eq!(old.decode_renamed::<Renamed>(&[("id", "key")]).unwrap().key, "7");
+        assert!(old.decode::<serde_json::Value>().is_err_and(|error| error.to_string().contains("decode_renamed")));
+        let error = stored(&New { note: Some(1), ..New::default() }).decode_renamed::<Old>(&[("nota", "id")]).err();
+        assert!(error.unwrap().to_string().contains("`note`"));
     }
 
     #[test]
     fn a_snapshot_sees_the_order_of_another_map() {
         let map = |keys: [u8; 2]| ciborium::Value::Map(keys.map(|key| (key.into(), true.into())).into());
-        assert!(Snapshot::of(&map([1, 2])).unwrap().update(1, &map([2, 1])).unwrap().is_some());
+        assert!(update(&mut snapshot(&map([1, 2])), &map([2, 1])).is_some());
     }
 
     #[test]
     fn a_snapshot_sees_a_change_that_its_format_hides() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let mut snapshot = Snapshot::of(&address("[fe80::1]:80")).unwrap();
-        let record = snapshot.update(1, &address("[fe80::1%3]:80")).unwrap().unwrap();
+        let record = update(&mut snapshot(&address("[fe80::1]:80")), &address("[fe80::1%3]:80")).unwrap();
         assert_eq!(OldState::parse(&record).unwrap().decode::<SocketAddr>().unwrap(), address("[fe80::1%3]:80"));
     }
 }

@@ -4,15 +4,15 @@ use tokio::sync::oneshot;
 use tracing::Span;
 
 use super::{
-    definition::{DurableError, Response},
+    definition::{DurableError, ReplyLine, Response},
     store::SaveError,
 };
-use crate::{app::key_actors::Payload, client::Opener};
+use crate::client::Opener;
 
 /// A call that has been handled.
 pub(super) struct Call {
     pub(super) port: oneshot::Sender<Response>,
-    pub(super) result: Result<Payload, DurableError>,
+    pub(super) result: Result<ReplyLine, DurableError>,
     pub(super) effect: Effect,
     /// Whether its handler may run again after a conflict, or a save with an unknown outcome.
     pub(super) is_repeatable: bool,

@@ -25,8 +25,12 @@ use crate::{
         change::Change,
         commits::{Admitted, Round},
     },
+    syntax::printable::shortened,
     util::trace,
 };
+
+/// An error may quote a whole response, and has to fit into a reply.
+const ERROR_CHARACTERS_MAX: usize = 100_000;
 
 impl InUse {
     /// Starts a handler. The first receiver completes when that has returned, and the second has the response.
@@ -102,6 +106,7 @@ impl InUse {
                     Cause::Read => error == WOULD_CHANGE,
                     Cause::Message { .. } => false,
                 };
+                let error = shortened(&error, ERROR_CHARACTERS_MAX);
                 if is_undecided {
                     (Err(undone(error, has_changed_others)), change)
                 } else {

@@ -6,7 +6,7 @@ use futures::StreamExt;
 
 use super::{
     behavior::{Behavior, Settings, Typed},
-    definition::Durable,
+    definition::{Durable, Response},
     host::Host,
     id_check::{IdCheck, IdVerdict},
     store::{StateId, Store},
@@ -69,14 +69,13 @@ impl Service for DurableType {
         let service = (id.name.as_str(), id.version);
         let link = self.link.clone();
         let behavior = self.behavior.clone();
-        let handlers = handlers.on_any_key(&self.settings.protocol.orders, move |key, text, accepted| {
-            let (order, dropped) = behavior.decode_order(text)?;
+        let handlers = handlers.on_any_key(&self.settings.protocol.orders, move |key, text| {
+            let order = behavior.decode_order(text)?;
             let outcomes = match linked(&link) {
-                Ok(host) => host.on_order(key, order, dropped),
+                Ok(host) => host.on_order(key, order),
                 Err(_) => only(Ok(Outcome::Elsewhere)),
             };
-            let behavior = behavior.clone();
-            Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
+            Ok(outcomes.map(Response::encode_outcome))
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_wake);

@@ -7,7 +7,7 @@ use tracing::Span;
 
 use super::{
     behavior::Behavior,
-    definition::Context,
+    definition::{Context, ReplyLine},
     message_run::MessageRun,
     outbox::SendError,
     record::{RecordedOutcome, Snapshot},
@@ -59,12 +59,17 @@ impl Cause {
         change.outcomes.insert(key.clone(), NewOutcome { retention_ms: *retention_ms, record });
     }
 
-    fn record_reply(&self, behavior: &dyn Behavior, reply: &Payload, change: &mut Change) -> Result<(), String> {
-        if matches!(self, Self::Once { .. }) {
-            let encoded = behavior.encode_reply(reply).map_err(|error| format!("the reply {error}"))?;
-            self.record(Ok(encoded), change);
+    /// Encodes `reply` for its caller, and adds it to `change` if the call has an idempotency key.
+    fn encode_reply(&self, behavior: &dyn Behavior, reply: Payload, change: &mut Change) -> Result<ReplyLine, String> {
+        match self {
+            Self::Message { .. } => return Ok(ReplyLine::default()),
+            Self::Once { .. } => {
+                let encoded = behavior.encode_reply(&reply).map_err(|error| format!("the reply {error}"))?;
+                self.record(Ok(encoded), change);
+            }
+            Self::Call | Self::Read => {}
         }
-        Ok(())
+        behavior.reply_line(reply)
     }
 
     pub(super) fn idempotency_key(&self) -> Option<&str> {
@@ -89,7 +94,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn load(behavior: &dyn Behavior, record: Option<&[u8]>) -> Result<Self, BoxError> {
         let value = behavior.load(record)?;
-        Ok(Self { snapshot: behavior.snapshot(&value)?, value: Some(value), estimate: None })
+        Ok(Self { snapshot: behavior.snapshot(&value, record)?, value: Some(value), estimate: None })
     }
 
     /// Runs the handler, and returns its reply and what has to be saved. Cancel safe.
@@ -99,10 +104,10 @@ impl State {
         request: Payload,
         cause: &Cause,
         context: &Context,
-    ) -> Result<(Payload, Change), BoxError> {
+    ) -> Result<(ReplyLine, Change), BoxError> {
         let mut value = match self.value.take() {
             Some(value) => value,
-            None => behavior.decode(self.snapshot.state())?,
+            None => behavior.restore(&mut self.snapshot)?,
         };
         let handled = behavior.handle(&mut value, request, context).await;
         let reply = handled.inspect_err(|error| note_causes(error, &context.run))?;
@@ -115,14 +120,14 @@ impl State {
                 return Err(WOULD_CHANGE.into());
             }
             self.value = Some(value);
-            return Ok((reply, Change::default()));
+            return Ok((behavior.reply_line(reply)?, Change::default()));
         }
         let rows = context.outbox().finish();
         let mut change = rows.await.inspect_err(|error| error.note_in(&context.run))?;
         if let Some((run, RowRead { rows: RowSet::Queue(queue), .. })) = cause.message() {
             change.consumed.insert(queue.clone(), vec![run.id]);
         }
-        cause.record_reply(behavior, &reply, &mut change)?;
+        let reply = cause.encode_reply(behavior, reply, &mut change)?;
         if context.is_deleted.load(Relaxed) {
             *self = Self::load(behavior, None)?;
             change.state = StateChange::Delete;
@@ -136,7 +141,7 @@ impl State {
 
     /// Estimates its memory. The value is inspected again only when its size has changed by a quarter.
     pub(super) fn memory_bytes(&mut self, behavior: &dyn Behavior) -> u64 {
-        let length = self.snapshot.state().len();
+        let length = self.snapshot.size_bytes();
         self.estimate.take_if(|(_, then)| then.abs_diff(length) > *then / 4);
         let decoded_bytes = match &self.value {
             Some(value) => self.estimate.get_or_insert_with(|| (behavior.decoded_bytes(value), length)).0,
@@ -153,7 +158,7 @@ fn refusal(
     reply: Payload,
     cause: &Cause,
     context: &Context,
-) -> Result<(Payload, Change), BoxError> {
+) -> Result<(ReplyLine, Change), BoxError> {
     if cause.message().is_some() {
         let encoded = behavior.encode_reply(&reply).unwrap_or_default();
         let shown = str::from_utf8(&encoded).unwrap_or("a reply in CBOR");
@@ -168,7 +173,7 @@ fn refusal(
         return Err(error.into());
     }
     let mut change = Change::default();
-    cause.record_reply(behavior, &reply, &mut change)?;
+    let reply = cause.encode_reply(behavior, reply, &mut change)?;
     Ok((reply, change))
 }
 

@@ -2,15 +2,23 @@
 //!
 //! That is more than any encoding has: `Some(None)` differs from `None`, and a `u32` from a `u64` in an untagged enum. The order of a
 //! hash table differs between copies, so order is hashed apart from content. Digests are neither stored nor sent.
+//!
+//! `Some(serde_json::Value::Null)` counts as `None`. It comes from an application's data, so it must not be an error.
 
 use std::{
     cell::Cell,
+    collections::BTreeSet,
     hash::{BuildHasher, Hash},
 };
 
 use foldhash::quality::FixedState;
 
-use super::walk::{self, Observer, Part, Scalar, Shape, Slot, Walkable, short_name};
+use super::{
+    format::ENVELOPED_DEPTH_MAX,
+    walk::{self, Observer, Part, Scalar, Shape, Slot, Walkable, short_name},
+};
+
+const JSON_TYPE: &str = "serde_json::value::Value";
 
 /// The hashes of a value.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +31,10 @@ pub(crate) struct Digest {
     pub(super) map_order: u64,
     /// Whether the value has a NaN or an infinity.
     pub(super) has_non_finite: bool,
+    /// Whether it has a `Some` whose content is encoded as null.
+    pub(super) has_null_in_some: bool,
+    /// How many structs, enums, lists and maps lie within each other. Counting ends beyond the limit.
+    pub(super) depth: u16,
 }
 
 impl Digest {
@@ -74,6 +86,11 @@ struct Hasher {
 struct Frame {
     slot: Slot,
     is_key: bool,
+    is_in_some: bool,
+    /// Whether it is the content of a `Some` or a newtype, which leave no trace in an encoding.
+    is_wrapped: bool,
+    null: Option<Null>,
+    depth: u16,
     is_order_content: bool,
     /// Covers all but the entries of a collection.
     hash: u64,
@@ -84,6 +101,13 @@ struct Frame {
     /// The entries of a collection, without and with their order.
     sum: u64,
     sequence: u64,
+}
+
+/// A part that is encoded as null.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Null {
+    OfJson,
+    Other,
 }
 
 impl Frame {
@@ -124,23 +148,32 @@ impl Hasher {
             None => {}
         }
     }
-}
 
-impl Observer for Hasher {
-    fn enter(&mut self, part: Part<'_>, slot: Slot) {
-        let hash = match part {
-            Part::Some => 1,
-            Part::Newtype(name) | Part::Field(name) => mix(2, name),
-            _ => 0,
-        };
-        self.frames.push(Frame { slot, hash, is_key: matches!(part, Part::Key(_)), ..Frame::default() });
+    fn descend(&mut self) {
+        if let Some(frame) = self.frames.last_mut() {
+            frame.depth += 1;
+            self.digest.depth = self.digest.depth.max(frame.depth);
+        }
     }
 
-    fn leave(&mut self) {
-        let Some(frame) = self.frames.pop() else { return };
-        let digest = &mut self.digest;
+    fn add_null(&mut self, null: Null, data: impl Hash) {
+        self.add(data);
+        if let Some(frame) = self.frames.last_mut() {
+            frame.null = Some(null);
+        }
+    }
+
+    /// Ends the current part, and returns the hash of its content.
+    fn close(&mut self) -> u64 {
+        let Some(frame) = self.frames.pop() else { return 0 };
         let entries = if frame.is_order_content { frame.sequence } else { frame.sum };
         let hash = if frame.order.is_some() { mix(frame.hash, entries) } else { frame.hash };
+        if frame.is_in_some && frame.null == Some(Null::OfJson) && !self.orders_lists {
+            self.add_null(Null::Other, "none");
+            return hash;
+        }
+        let digest = &mut self.digest;
+        digest.has_null_in_some |= frame.is_in_some && frame.null.is_some();
         match frame.order {
             Some(Order::Promised) => digest.promised_order = digest.promised_order.wrapping_add(frame.sequence),
             Some(Order::OfUnknownMap) => digest.map_order = digest.map_order.wrapping_add(frame.sequence),
@@ -150,15 +183,48 @@ impl Observer for Hasher {
             None => digest.content = mix(digest.content, hash),
             Some(parent) if frame.is_key => parent.key = hash,
             Some(parent) if parent.order.is_some() => parent.add_entry(hash),
-            Some(parent) => parent.hash = mix(parent.hash, hash),
+            Some(parent) => {
+                parent.hash = mix(parent.hash, hash);
+                parent.null = frame.null.filter(|_| frame.is_wrapped);
+            }
         }
+        hash
+    }
+}
+
+impl Observer for Hasher {
+    fn enter(&mut self, part: Part<'_>, slot: Slot) {
+        let hash = match part {
+            Part::Some => 1,
+            Part::Newtype(name) | Part::Field(name) => mix(2, name),
+            _ => 0,
+        };
+        self.frames.push(Frame {
+            slot,
+            hash,
+            is_key: matches!(part, Part::Key(_)),
+            is_in_some: matches!(part, Part::Some),
+            is_wrapped: matches!(part, Part::Some | Part::Newtype(_)),
+            depth: self.frames.last().map_or(0, |parent| parent.depth),
+            ..Frame::default()
+        });
+    }
+
+    fn leave(&mut self) {
+        self.close();
+    }
+
+    fn is_too_deep(&self) -> bool {
+        self.digest.depth > ENVELOPED_DEPTH_MAX
     }
 
     fn variant(&mut self, name: &'static str) {
+        self.descend();
         self.add(("variant", name));
     }
 
     fn open(&mut self, shape: Shape) {
+        self.descend();
         match shape {
             Shape::Struct(name) => return self.add(("struct", name)),
             Shape::Tuple => return self.add("tuple"),
@@ -173,8 +239,11 @@ impl Observer for Hasher {
 
     fn scalar(&mut self, scalar: Scalar<'_>) {
         match scalar {
-            Scalar::None => self.add("none"),
-            Scalar::Unit(name) => self.add(("unit", name)),
+            Scalar::None => self.add_null(Null::Other, "none"),
+            Scalar::Unit(name) => {
+                let is_json = self.frames.last().is_some_and(|frame| frame.slot.type_name.contains(JSON_TYPE));
+                self.add_null(if is_json { Null::OfJson } else { Null::Other }, ("unit", name));
+            }
             Scalar::Integer { type_name, bits, .. } => self.add((type_name, bits)),
             Scalar::Float { size_bytes, value } => {
                 self.digest.has_non_finite |= !value.is_finite();
@@ -189,6 +258,75 @@ impl Observer for Hasher {
     fn is_human_readable(&self) -> bool {
         self.depends_on_format.set(true);
         self.is_human_readable
+    }
+}
+
+/// A field, an element or another part of a value.
+#[derive(Default, Clone, Copy)]
+pub(super) struct PartDigest {
+    /// The nearest field or variant, if there is one.
+    pub(super) name: &'static str,
+    pub(super) type_name: &'static str,
+    /// The hash of the way to it. All elements of a collection have the same.
+    path: u64,
+    content: u64,
+}
+
+/// Lists the parts of a value, each before the one that encloses it.
+pub(super) fn parts(value: &dyn Walkable) -> Vec<PartDigest> {
+    let mut tracer = Tracer { hasher: Hasher { is_human_readable: true, ..Hasher::default() }, ..Tracer::default() };
+    walk::observe(value, &mut tracer);
+    tracer.closed
+}
+
+/// Returns the innermost of the `original` parts that has other content in the `copy`.
+pub(super) fn changed_part(original: &[PartDigest], copy: &[PartDigest]) -> Option<PartDigest> {
+    let paths: BTreeSet<u64> = copy.iter().map(|part| part.path).collect();
+    let contents: BTreeSet<(u64, u64)> = copy.iter().map(|part| (part.path, part.content)).collect();
+    original.iter().find(|part| paths.contains(&part.path) && !contents.contains(&(part.path, part.content))).copied()
+}
+
+/// Keeps the hash of each part.
+#[derive(Default)]
+struct Tracer {
+    hasher: Hasher,
+    open: Vec<PartDigest>,
+    closed: Vec<PartDigest>,
+    variant: &'static str,
+}
+
+impl Observer for Tracer {
+    fn enter(&mut self, part: Part<'_>, slot: Slot) {
+        let parent = self.open.last().copied().unwrap_or_default();
+        let name = match part {
+            Part::Field(name) => name,
+            Part::Content => self.variant,
+            _ => parent.name,
+        };
+        self.open.push(PartDigest { name, type_name: slot.type_name, path: mix(parent.path, name), content: 0 });
+        self.hasher.enter(part, slot);
+    }
+
+    fn leave(&mut self) {
+        let content = self.hasher.close();
+        self.closed.extend(self.open.pop().map(|part| PartDigest { content, ..part }));
+    }
+
+    fn variant(&mut self, name: &'static str) {
+        self.variant = name;
+        self.hasher.variant(name);
+    }
+
+    fn open(&mut self, shape: Shape) {
+        self.hasher.open(shape);
+    }
+
+    fn scalar(&mut self, scalar: Scalar<'_>) {
+        self.hasher.scalar(scalar);
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.hasher.is_human_readable()
     }
 }
 

@@ -5,8 +5,21 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::maps;
+
 /// The size limit of an encoded value. Nodes buffer it whole.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
+
+/// How many structs, enums, lists and maps of a value may lie within each other.
+pub(super) const DEPTH_MAX: u16 = 512;
+/// The same for a value within the envelope of a request or a reply.
+pub(super) const ENVELOPED_DEPTH_MAX: u16 = DEPTH_MAX + 8;
+/// What serde_json reads by default, as release 0.7.0 does.
+pub(super) const USUAL_JSON_DEPTH_MAX: u16 = 127;
+/// What the decoders read. CBOR adds a level for a large number.
+pub(super) const DECODED_DEPTH_MAX: usize = ENVELOPED_DEPTH_MAX as usize + 8;
+/// Without optimization, a decoder takes several KiB for each level, and a thread of tokio has 2 MiB.
+const LARGE_STACK_BYTES: usize = 64 << 20;
 
 /// The format of an encoded value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,12 +44,54 @@ impl Format {
     }
 
     /// Decodes `body`, which lacks the byte that names the format.
-    pub(super) fn decode<T: DeserializeOwned>(self, body: &[u8]) -> Result<T, String> {
-        without_panic(|| match self {
-            Self::Cbor => ciborium::from_reader(body).map_err(|error| error.to_string()),
-            Self::Json => serde_json::from_slice(body).map_err(|error| error.to_string()),
+    pub(crate) fn decode<T: DeserializeOwned + Send>(self, body: &[u8]) -> Result<T, String> {
+        let mut decoded = self.decode_on(Stack::Usual, body);
+        if let Err(error) = &decoded
+            && self.is_usual_depth_exceeded(error, body)
+        {
+            on_large_stack(&mut || decoded = self.decode_on(Stack::Large, body))?;
+        }
+        decoded
+    }
+
+    fn decode_on<T: DeserializeOwned>(self, stack: Stack, body: &[u8]) -> Result<T, String> {
+        without_panic(|| match (self, stack) {
+            (Self::Cbor, Stack::Usual) => ciborium::from_reader(body).map_err(|error| error.to_string()),
+            (Self::Cbor, Stack::Large) => ciborium::de::from_reader_with_recursion_limit(body, DECODED_DEPTH_MAX)
+                .map_err(|error| error.to_string()),
+            (Self::Json, _) => {
+                let mut decoder = serde_json::Deserializer::from_slice(body);
+                if stack == Stack::Large {
+                    decoder.disable_recursion_limit();
+                }
+                let value = T::deserialize(&mut decoder).map_err(|error| error.to_string())?;
+                decoder.end().map_err(|error| error.to_string())?;
+                Ok(value)
+            }
         })
     }
+
+    /// Returns whether a decoder has failed at its own limit of depth, and a large stack can help.
+    fn is_usual_depth_exceeded(self, error: &str, body: &[u8]) -> bool {
+        match self {
+            Self::Cbor => error == "RecursionLimitExceeded",
+            // serde_json has no other limit than its default.
+            Self::Json => error.starts_with("recursion limit exceeded") && maps::is_json_within_depth(body),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stack {
+    Usual,
+    Large,
+}
+
+fn on_large_stack(work: &mut (dyn FnMut() + Send)) -> Result<(), String> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(LARGE_STACK_BYTES).spawn_scoped(scope, work);
+        thread.map(drop).map_err(|error| format!("it is nested deeply, and no thread can be started for that: {error}"))
+    })
 }
 
 fn within_limit(bytes: Vec<u8>) -> Result<Bytes, String> {
@@ -46,7 +101,7 @@ fn within_limit(bytes: Vec<u8>) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
+pub(crate) fn decode<T: DeserializeOwned + Send>(encoded: &[u8]) -> Result<T, String> {
     let (format, body) = split(encoded)?;
     format.decode(body)
 }

@@ -44,7 +44,7 @@ fn of_untyped(id: &dyn Walkable, is_enum: bool) -> Result<Option<IdShape>, &'sta
     let mut builder = Builder::default();
     walk::observe(id, &mut builder);
     if builder.has_hash_table {
-        return Err("it has a hash table, whose order differs between equal ids; use a BTreeMap or a BTreeSet");
+        return Err("it has a hash table, whose order differs between equal values; use a BTreeMap or a BTreeSet");
     }
     let is_untagged = is_enum && matches!(builder.shape, IdShape::Struct(_) | IdShape::Tuple(_));
     Ok(Some(builder.shape).filter(|shape| !is_untagged && shape.has_fields()))

@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    fn shown<T: Serialize + DeserializeOwned>(value: &T) -> Json {
+    fn shown<T: Serialize + DeserializeOwned + Send>(value: &T) -> Json {
         let encoded = Format::Cbor.encode(value).unwrap();
         of(&readable(&encoded, value).unwrap_or(encoded)).unwrap()
     }

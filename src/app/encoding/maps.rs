@@ -4,10 +4,8 @@
 
 use std::ops::Range;
 
-use super::format::Format;
+use super::format::{DECODED_DEPTH_MAX, Format};
 
-/// The CBOR decoder has the same limit.
-const DEPTH_MAX: usize = 256;
 const CBOR_NULL: u8 = 0xf6;
 const CBOR_BREAK: u8 = 0xff;
 /// The bits of a CBOR header that hold its argument, or the argument's size.
@@ -49,6 +47,12 @@ pub(super) fn sorted(encoded: &[u8]) -> Option<Vec<u8>> {
         buffer.truncate(buffer.len() - separator.len());
         bytes[start..start + buffer.len()].copy_from_slice(&buffer);
     })
+}
+
+/// Returns whether JSON, without the byte that names its format, is nested no deeper than the decoders may read.
+pub(super) fn is_json_within_depth(json: &[u8]) -> bool {
+    let encoded = [&[Format::Json as u8], json.trim_ascii_end()].concat();
+    scan(&encoded, &mut |_, _| {}).is_some()
 }
 
 /// Returns the entries whose value is null, in their order.
@@ -178,7 +182,7 @@ impl Scanner<'_> {
     }
 
     fn cbor_item(&mut self, depth: usize) -> Option<Range<usize>> {
-        if depth > DEPTH_MAX {
+        if depth > DECODED_DEPTH_MAX {
             return None;
         }
         let start = self.position;
@@ -215,7 +219,7 @@ impl Scanner<'_> {
     }
 
     fn json_item(&mut self, depth: usize) -> Option<Range<usize>> {
-        if depth > DEPTH_MAX {
+        if depth > DECODED_DEPTH_MAX {
             return None;
         }
         let start = self.position;

@@ -4,70 +4,57 @@
 //! it. It cannot carry NaN, infinities or compound map keys, and makes bytes four times as large.
 
 use bytes::Bytes;
-use ciborium::Value;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    paths::{self, Formats},
-    round_trip::{Fidelity, Original},
+    format::USUAL_JSON_DEPTH_MAX,
+    paths,
+    round_trip::{Decoder, Fidelity, Original},
     value::{self, Format},
 };
 
-/// What the receiver can read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Accepted {
-    Json,
-    JsonOrCbor,
-}
-
-/// Encodes `message` within `bytes_max`. An error is a sentence without its subject.
-///
-/// If no accepted format keeps the data, this warns once for the type.
-pub(crate) fn encode<T: Serialize + DeserializeOwned>(
-    message: &T,
-    accepted: Accepted,
-    bytes_max: usize,
-) -> Result<Bytes, String> {
-    encode_as::<T>(message, accepted, bytes_max)
+/// Encodes `message` within `bytes_max`, so that it is decoded unchanged. An error is a sentence without its subject.
+pub(crate) fn encode<T: Serialize + DeserializeOwned + Send>(message: &T, bytes_max: usize) -> Result<Bytes, String> {
+    encode_as::<T>(message, bytes_max)
 }
 
 /// Like [`encode`], for a message that is decoded as `T`, such as one that borrows its parts.
-pub(crate) fn encode_as<T: Serialize + DeserializeOwned>(
+pub(crate) fn encode_as<T: Serialize + DeserializeOwned + Send>(
     message: &impl Serialize,
-    accepted: Accepted,
     bytes_max: usize,
 ) -> Result<Bytes, String> {
-    let json = serde_json::to_vec(message);
-    choose(&Original::new::<T>(message), json, accepted, bytes_max)
+    let original = Original::enveloped::<T>(message);
+    original.check_depth().map_err(|error| unencodable(&error))?;
+    choose(&original, serde_json::to_vec(message), bytes_max)
 }
 
-fn choose(
-    message: &Original<'_>,
-    json: serde_json::Result<Vec<u8>>,
-    accepted: Accepted,
-    bytes_max: usize,
-) -> Result<Bytes, String> {
-    let json = match json {
-        Ok(json) => within_limit(json.into(), bytes_max),
-        Err(error) => Err(format!("cannot be serialized: {error}")),
-    };
-    let is_json_unfit = json.is_err() || message.digest().has_non_finite;
-    let is_json_same = json.as_ref().is_ok_and(|json| message.check(Format::Json, json) == Ok(Fidelity::Same));
-    if accepted == Accepted::JsonOrCbor
-        && (is_json_unfit || !is_json_same)
-        && let Ok((cbor, fidelity)) = message.encode_checked(Format::Cbor, None)
+fn choose(message: &Original<'_>, json: serde_json::Result<Vec<u8>>, bytes_max: usize) -> Result<Bytes, String> {
+    let json = json.map(Bytes::from).map_err(|error| format!("cannot be serialized: {error}"));
+    let digest = message.digest();
+    let is_json_fit = !digest.has_non_finite && digest.depth <= USUAL_JSON_DEPTH_MAX;
+    let check_json = |json: &Bytes| message.check(Format::Json, json);
+    if let Ok(json) = &json
+        && is_json_fit
+        && json.len() <= bytes_max
+        && check_json(json) == Ok(Fidelity::Same)
     {
-        if fidelity == Fidelity::Same && cbor.len() <= bytes_max {
-            return Ok(cbor);
-        }
-        if is_json_unfit && !is_json_same {
-            return within_limit(cbor, bytes_max).inspect(|_| message.warn_of_loss());
-        }
+        return Ok(json.clone());
     }
-    if json.is_ok() && !is_json_same {
-        message.warn_of_loss();
+    let cbor = message.encode_checked(Format::Cbor, None);
+    let in_json = json.as_ref().ok().map(check_json);
+    match (cbor, in_json) {
+        (Ok((cbor, Fidelity::Same)), _) if cbor.len() <= bytes_max => Ok(cbor),
+        (_, Some(Ok(Fidelity::Same))) => within_limit(json?, bytes_max),
+        (Ok((cbor, Fidelity::Same)), _) => within_limit(cbor, bytes_max),
+        (Ok((cbor, Fidelity::Changed)), _) => Err(unencodable(&message.describe_change(Format::Cbor, &cbor[1..]))),
+        (Err(_), Some(Ok(Fidelity::Changed))) => Err(unencodable(&message.describe_change(Format::Json, &json?))),
+        (Err(_), Some(Err(error))) => Err(format!("cannot be decoded by its own type: {error}")),
+        (Err(_), None) => json,
     }
-    json
+}
+
+fn unencodable(reason: &str) -> String {
+    format!("cannot be encoded: {reason}")
 }
 
 fn within_limit(bytes: Bytes, bytes_max: usize) -> Result<Bytes, String> {
@@ -77,23 +64,31 @@ fn within_limit(bytes: Bytes, bytes_max: usize) -> Result<Bytes, String> {
     Ok(bytes)
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
-    if is_cbor(encoded) {
-        value::decode_changed(encoded)
-    } else {
-        serde_json::from_slice(encoded).map_err(|error| error.to_string())
-    }
+pub(crate) fn decode<T: DeserializeOwned + Send>(encoded: &[u8]) -> Result<T, String> {
+    if is_cbor(encoded) { value::decode_changed(encoded) } else { Format::Json.decode(encoded) }
 }
 
-/// Returns the path of a field that is not null in `sent` and is missing in `again`, such as `lines.price.currency`.
+/// Fails if `T` drops a field that is not null in `sent`. `decoded` is what `T` has made of it.
 ///
-/// `again` is the encoding, in either format, of what this node has decoded from `sent`. A malformed message gives `None`.
-pub(crate) fn dropped_field(sent: &[u8], again: &[u8]) -> Option<String> {
-    if sent == again {
-        return None;
-    }
-    let formats = if is_cbor(sent) == is_cbor(again) { Formats::Same } else { Formats::Different };
-    paths::dropped(&decode::<Value>(sent).ok()?, &decode::<Value>(again).ok()?, formats)
+/// The error leaves out the first `envelope` names of the field's path.
+pub(crate) fn require_all_fields<T: Serialize + DeserializeOwned + Send>(
+    sent: &[u8],
+    decoded: &impl Serialize,
+    envelope: usize,
+) -> Result<(), String> {
+    let again = if is_cbor(sent) {
+        Format::Cbor.encode(decoded).ok().map(|again| again.slice(1..))
+    } else {
+        serde_json::to_vec(decoded).ok().map(Bytes::from)
+    };
+    require_same_fields(sent, again.as_deref(), Decoder::of::<T>(), envelope)
+}
+
+fn require_same_fields(sent: &[u8], again: Option<&[u8]>, reader: Decoder, envelope: usize) -> Result<(), String> {
+    let (format, body) = if is_cbor(sent) { (Format::Cbor, &sent[1..]) } else { (Format::Json, sent) };
+    let Some(path) = paths::dropped(format, body, again, reader) else { return Ok(()) };
+    let field = paths::printable(path.get(envelope..).unwrap_or_default());
+    Err(format!("it has the field `{field}`, which this node's type lacks; repeat it after the deployment"))
 }
 
 /// No JSON text starts with the byte that marks CBOR.
@@ -103,28 +98,32 @@ pub(crate) fn is_cbor(encoded: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, net::IpAddr};
+    use std::collections::{BTreeMap, HashSet};
 
-    use serde_json::json;
+    use serde::Deserialize;
+    use serde_json::{Value, json};
 
     use super::*;
-    use crate::app::encoding::round_trip::has_warned;
 
-    fn both_formats(message: &impl Serialize) -> [Bytes; 2] {
-        [serde_json::to_vec(message).unwrap().into(), Format::Cbor.encode(message).unwrap()]
-    }
-
+    /// Returns the field of `sent` that `T` drops, which must be the same in both formats.
     #[track_caller]
-    fn assert_dropped(sent: &impl Serialize, again: &impl Serialize, path: Option<&str>) {
-        for sent in both_formats(sent) {
-            for again in both_formats(again) {
-                assert_eq!(dropped_field(&sent, &again).as_deref(), path);
-            }
-        }
+    fn dropped<T: Serialize + DeserializeOwned + Send>(sent: &Value) -> Option<String> {
+        let encodings = [serde_json::to_vec(sent).unwrap().into(), Format::Cbor.encode(sent).unwrap()];
+        let [json, cbor] = encodings.map(|sent: Bytes| require_all_fields::<T>(&sent, &decode::<T>(&sent).unwrap(), 0));
+        assert_eq!(json, cbor);
+        json.err().map(|error| error.split('`').nth(1).unwrap().to_owned())
     }
 
-    fn sent<T: Serialize + DeserializeOwned, U: DeserializeOwned>(message: &T) -> U {
-        decode(&encode(message, Accepted::JsonOrCbor, 256 << 10).unwrap()).unwrap()
+    fn sent<T: Serialize + DeserializeOwned + Send, U: DeserializeOwned + Send>(message: &T) -> U {
+        decode(&encode(message, 256 << 10).unwrap()).unwrap()
+    }
+
+    #[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+    struct Line {
+        #[serde(alias = "quantity")]
+        count: u8,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<u8>,
     }
 
     proptest::proptest! {
@@ -143,13 +142,13 @@ mod tests {
 
     #[test]
     fn cbor_is_taken_if_json_does_not_decode_or_changes_the_message() {
-        #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
         #[serde(untagged)]
         enum Counts {
             ByName(BTreeMap<String, u8>),
             ById(BTreeMap<u8, u8>),
         }
-        #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
         #[serde(tag = "type")]
         enum Tagged {
             Counts { by_id: BTreeMap<u8, u8> },
@@ -158,36 +157,45 @@ mod tests {
         assert_eq!(sent::<_, Counts>(&counts), counts);
         let tagged = Tagged::Counts { by_id: [(1, 2)].into() };
         assert_eq!(sent::<_, Tagged>(&tagged), tagged);
-        assert!(!has_warned::<Counts>() && !has_warned::<Tagged>());
-        assert_eq!(encode(&counts, Accepted::Json, 100).unwrap(), r#"{"1":2}"#);
-        assert!(has_warned::<Counts>());
     }
 
     #[test]
-    fn a_message_that_no_format_keeps_is_json() {
-        assert_eq!(encode(&Some(None::<i16>), Accepted::JsonOrCbor, 100).unwrap(), "null");
-        assert!(has_warned::<Option<Option<i16>>>());
+    fn a_message_that_no_format_keeps_is_an_error() {
+        let error = encode(&Ok::<_, u8>(Some(None::<i16>)), 100).unwrap_err();
+        assert!(error.contains("Option<core::option::Option<i16>>") && error.contains("`Some(None)`"), "{error}");
+    }
+
+    #[test]
+    fn a_message_that_is_too_deep_for_a_usual_json_decoder_is_cbor() {
+        let nested = |depth| (0..depth).fold(json!(1), |inner, _| Value::Array(vec![inner]));
+        serde_json::from_slice::<Value>(&encode(&nested(127), 1_000).unwrap()).unwrap();
+        assert!(is_cbor(&encode(&nested(128), 1_000).unwrap()));
+        assert_eq!(sent::<_, Value>(&nested(520)), nested(520));
+        assert!(encode(&nested(521), 1_000).unwrap_err().contains("512 levels"));
     }
 
     #[test]
     fn a_dropped_field_is_found_at_any_depth() {
-        assert_dropped(&json!({"Ask": {"a": 1, "b": false}}), &json!({"Ask": {"a": 1}}), Some("Ask.b"));
-        let sent = json!({"lines": [{"type": "A", "note": 1}, {"type": "B", "note": 1}]});
-        assert_dropped(&sent, &json!({"lines": [{"type": "A", "note": 1}, {"type": "B"}]}), Some("lines.note"));
-        let by_id = |fields| BTreeMap::from([(7, fields)]);
-        assert_dropped(&by_id(json!({"a": 1})), &by_id(json!({})), Some("7.a"));
-        assert_dropped(&json!({"é".repeat(500): 1}), &json!({}), Some(&"é".repeat(100)));
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "type")]
+        enum Item {
+            Gift { note: u8 },
+            Plain {},
+        }
+        let sent = json!({"Ok": {"count": 1, "rush": false}});
+        assert_eq!(dropped::<Result<Line, ()>>(&sent).unwrap(), "Ok.rush");
+        let sent = json!([{"type": "Gift", "note": 1}, {"type": "Plain", "note": 1}]);
+        assert_eq!(dropped::<Vec<Item>>(&sent).unwrap(), "note");
+        assert_eq!(dropped::<BTreeMap<String, Line>>(&json!({"7": {"quantity": 1, "a": 1}})).unwrap(), "7.a");
+        assert_eq!(dropped::<Line>(&json!({"count": 1, "é".repeat(500): 1})).unwrap(), "é".repeat(100));
     }
 
     #[test]
-    fn nulls_order_values_and_the_format_are_no_loss() {
-        assert_dropped(&json!({"a": 1, "b": null}), &json!({"c": 2, "a": 1.0}), None);
-        assert_dropped(&json!([{"a": 1}, {"b": 1}]), &json!([{"b": 1}, {"a": 1}]), None);
-        let address = IpAddr::from([10, 0, 0, 1]);
-        let message = (address, BTreeMap::from([(address, json!({"a": address}))]));
-        assert_dropped(&message.0, &message.0, None);
-        assert_dropped(&message.1, &message.1, None);
-        assert_dropped(&message, &message, None);
-        assert_eq!(dropped_field(b"{", b"{}"), None);
+    fn nulls_order_aliases_and_omitted_defaults_are_no_loss() {
+        assert_eq!(dropped::<Line>(&json!({"count": 1, "rush": null})), None);
+        assert_eq!(dropped::<HashSet<Line>>(&(0..50).map(|count| json!({"count": count})).collect()), None);
+        assert_eq!(dropped::<Vec<Line>>(&json!([{"quantity": 0, "tags": []}, {"quantity": 1, "tags": [1]}])), None);
+        let many = Value::Object((0..5_000).map(|id| (id.to_string(), json!({"quantity": 1}))).collect());
+        assert_eq!(dropped::<BTreeMap<String, Line>>(&many), None);
     }
 }

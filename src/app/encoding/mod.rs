@@ -10,7 +10,7 @@
 //! | `digest` | whether two values are the same |
 //! | `fields` | which fields a value's type knows |
 //! | `needed` | which of them a reader must know |
-//! | `paths` | which field of a message a reader has dropped |
+//! | `paths` | which field a reader has dropped, and the renaming of one |
 //! | `id_shape` | the fields of an actor's id |
 //! | `size` | the memory of a decoded value |
 //! | `maps` | the maps within encoded bytes |

@@ -1,27 +1,50 @@
-//! Finds a field that one message has and another lacks.
+//! Finds and edits the fields of an encoded value by their paths.
 //!
-//! The elements of a list are compared as a group, because a set has another order in each copy. The two formats write some types
-//! differently: an IP address is a map in CBOR and a text in JSON. That is no loss.
+//! A field is *dropped* if a reader's type ignores it. Such a field is missing when the reader encodes its copy. So is one that the
+//! reader takes under an alias, or omits while it is empty, but a change of that would change the copy.
+//!
+//! The elements of a list are compared as a group, because a set has another order in each copy.
 
-use std::collections::BTreeMap;
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use ciborium::Value;
 
+use super::{format::Format, round_trip::Decoder};
+
 /// The length limit of a path, which may contain the keys of a map.
 const PATH_BYTES_MAX: usize = 200;
-/// The name for all keys of a map, if they cannot be matched.
+/// The name for all keys of a map.
 const ANY_KEY: &str = "*";
+/// How much is decoded to find out whether missing fields are read. Those that remain undecided count as dropped.
+const TRIAL_BYTES_MAX: usize = 64 << 20;
 
-/// Whether two messages have the same format.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Formats {
-    Same,
-    Different,
+/// Returns the path of a field that is not null in `sent`, and that `reader` drops. `again` is what the reader has made of it.
+///
+/// Both lack the byte that names their format. A malformed one gives `None`.
+pub(super) fn dropped(format: Format, sent: &[u8], again: Option<&[u8]>, reader: Decoder) -> Option<Vec<String>> {
+    if again == Some(sent) {
+        return None;
+    }
+    let trials_left = TRIAL_BYTES_MAX / sent.len().max(1 << 10);
+    let sent = &format.decode::<Value>(sent).ok()?;
+    let again = again.and_then(|again| format.decode(again).ok()).unwrap_or(Value::Null);
+    let mut search = Search {
+        format,
+        sent,
+        reader,
+        content: OnceCell::new(),
+        path: Vec::new(),
+        known_read: BTreeSet::new(),
+        trials_left,
+    };
+    search.finds_dropped(&[sent], &[&again]).then_some(search.path)
 }
 
-/// Returns the printable path of a field that is not null in `sent` and is missing in `again`.
-pub(super) fn dropped(sent: &Value, again: &Value, formats: Formats) -> Option<String> {
-    let names = dropped_below(&[sent], &[again], formats)?;
+/// Joins the names of a path for a message, as in `lines.price.currency`.
+pub(super) fn printable(names: &[String]) -> String {
     let mut path = String::new();
     for character in names.join(".").chars() {
         let character = if character.is_control() { char::REPLACEMENT_CHARACTER } else { character };
@@ -30,93 +53,135 @@ pub(super) fn dropped(sent: &Value, again: &Value, formats: Formats) -> Option<S
         }
         path.push(character);
     }
-    Some(path)
+    path
 }
 
-/// Compares all values that the two messages have at one path. Returns the rest of the path to a dropped field.
-fn dropped_below(sent: &[&Value], again: &[&Value], formats: Formats) -> Option<Vec<String>> {
-    let sent = Group::of(sent);
-    if sent.maps.is_empty() {
-        return None;
-    }
-    let again = Group::of(again);
-    let mut are_keys_comparable = true;
-    if formats == Formats::Different {
-        let is_written_differently = again.maps.len() < sent.maps.len() && again.scalars > sent.scalars;
-        if is_written_differently {
-            return None;
+/// Calls `edit` with the key and the value of each entry at `path`. A path leads through lists without a name for them.
+pub(super) fn edit_entries(value: &mut Value, path: &[&str], edit: &mut dyn FnMut(&mut Value, &mut Value)) {
+    let Some((name, rest)) = path.split_first() else { return };
+    match value {
+        Value::Map(entries) => {
+            for (key, value) in entries.iter_mut().filter(|(key, _)| *name == ANY_KEY || name_of(key) == *name) {
+                if rest.is_empty() {
+                    edit(key, value);
+                } else {
+                    edit_entries(value, rest, edit);
+                }
+            }
         }
-        are_keys_comparable = sent.has_plain_keys() && again.has_plain_keys();
-    }
-    let kept_fields = again.fields(are_keys_comparable);
-    for (name, values) in sent.fields(are_keys_comparable) {
-        let kept = kept_fields.get(&name).map(Vec::as_slice).unwrap_or_default();
-        if kept.len() < values.len() && count_set(kept) < count_set(&values) {
-            return Some(vec![name]);
+        Value::Array(elements) => {
+            for element in elements {
+                edit_entries(element, path, edit);
+            }
         }
-        if let Some(mut names) = dropped_below(&values, kept, formats) {
-            names.insert(0, name);
-            return Some(names);
-        }
+        Value::Tag(_, content) => edit_entries(content, path, edit),
+        _ => {}
     }
-    None
+}
+
+struct Search<'a> {
+    format: Format,
+    sent: &'a Value,
+    reader: Decoder,
+    /// The digest of the reader's copy.
+    content: OnceCell<Option<u64>>,
+    path: Vec<String>,
+    /// The depth and the name of fields that the reader has under another name. The values of a map need only one trial.
+    known_read: BTreeSet<(usize, String)>,
+    trials_left: usize,
+}
+
+impl Search<'_> {
+    /// Compares all values that the two messages have at the current path. If it finds a dropped field, the path leads there.
+    fn finds_dropped(&mut self, sent: &[&Value], again: &[&Value]) -> bool {
+        let kept_fields = fields_of(again);
+        for (name, values) in fields_of(sent) {
+            let kept = kept_fields.get(&name).map(Vec::as_slice).unwrap_or_default();
+            let is_missing = kept.len() < values.len() && count_set(kept) < count_set(&values);
+            self.path.push(name);
+            if (is_missing && !self.is_always_read(count_set(&values), kept)) || self.finds_dropped(&values, kept) {
+                return true;
+            }
+            self.path.pop();
+        }
+        false
+    }
+
+    /// Returns whether the reader takes each of the `count` values at the current path.
+    fn is_always_read(&mut self, count: usize, kept: &[&Value]) -> bool {
+        // Several variants in one list may have a field of this name.
+        if !kept.is_empty() {
+            return (0..count).all(|place| self.notices_change(Some(place)));
+        }
+        let field = (self.path.len(), self.path.last().cloned().unwrap_or_default());
+        if !self.known_read.contains(&field) && !self.notices_change(None) {
+            return false;
+        }
+        self.known_read.insert(field);
+        true
+    }
+
+    /// Changes the values at the current path, or `only` one of them. Returns whether that changes the reader's copy.
+    fn notices_change(&mut self, only: Option<usize>) -> bool {
+        let Some(trials_left) = self.trials_left.checked_sub(1) else { return false };
+        self.trials_left = trials_left;
+        let Some(content) = *self.content.get_or_init(|| self.content_of(self.sent)) else { return false };
+        let mut changed = self.sent.clone();
+        let mut place = 0;
+        let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
+        edit_entries(&mut changed, &path, &mut |_, value| {
+            if value.is_null() {
+                return;
+            }
+            if only.is_none_or(|only| only == place) {
+                *value = if value.is_text() { Value::Bool(true) } else { Value::Text("?".to_owned()) };
+            }
+            place += 1;
+        });
+        self.content_of(&changed) != Some(content)
+    }
+
+    fn content_of(&self, value: &Value) -> Option<u64> {
+        let encoded = self.format.encode(value).ok()?;
+        Some(self.reader.digest(self.format, &encoded[1..]).ok()?.content)
+    }
 }
 
 fn count_set(values: &[&Value]) -> usize {
     values.iter().filter(|value| !value.is_null()).count()
 }
 
-/// The values at one path, with lists replaced by their elements.
-#[derive(Default)]
-struct Group<'a> {
-    maps: Vec<&'a [(Value, Value)]>,
-    /// The number of other values that are not null.
-    scalars: usize,
+/// Returns the values of the maps among `values`, and within their lists, by name.
+fn fields_of<'a>(values: &[&'a Value]) -> BTreeMap<String, Vec<&'a Value>> {
+    let mut fields = BTreeMap::new();
+    for value in values {
+        add_fields(value, &mut fields);
+    }
+    fields
 }
 
-impl<'a> Group<'a> {
-    fn of(values: &[&'a Value]) -> Self {
-        let mut group = Self::default();
-        for value in values {
-            group.add(value);
-        }
-        group
-    }
-
-    fn add(&mut self, value: &'a Value) {
-        match value {
-            Value::Map(entries) => self.maps.push(entries),
-            Value::Array(elements) => {
-                for element in elements {
-                    self.add(element);
-                }
+fn add_fields<'a>(value: &'a Value, fields: &mut BTreeMap<String, Vec<&'a Value>>) {
+    match value {
+        Value::Map(entries) => {
+            for (key, value) in entries {
+                fields.entry(name_of(key)).or_default().push(value);
             }
-            Value::Tag(_, content) => self.add(content),
-            Value::Null => {}
-            _ => self.scalars += 1,
         }
-    }
-
-    fn entries(&self) -> impl Iterator<Item = &'a (Value, Value)> {
-        self.maps.iter().copied().flatten()
-    }
-
-    /// Returns whether all keys have the same name in both formats.
-    fn has_plain_keys(&self) -> bool {
-        self.entries().all(|(key, _)| key.is_text() || key.is_integer() || key.is_bool())
-    }
-
-    fn fields(&self, are_keys_comparable: bool) -> BTreeMap<String, Vec<&'a Value>> {
-        let mut fields = BTreeMap::<_, Vec<_>>::new();
-        for (key, value) in self.entries() {
-            let name = match key {
-                Value::Text(text) if are_keys_comparable => text.clone(),
-                Value::Integer(number) if are_keys_comparable => i128::from(*number).to_string(),
-                Value::Bool(flag) if are_keys_comparable => flag.to_string(),
-                _ => ANY_KEY.to_owned(),
-            };
-            fields.entry(name).or_default().push(value);
+        Value::Array(elements) => {
+            for element in elements {
+                add_fields(element, fields);
+            }
         }
-        fields
+        Value::Tag(_, content) => add_fields(content, fields),
+        _ => {}
+    }
+}
+
+fn name_of(key: &Value) -> String {
+    match key {
+        Value::Text(text) => text.clone(),
+        Value::Integer(number) => i128::from(*number).to_string(),
+        Value::Bool(flag) => flag.to_string(),
+        _ => ANY_KEY.to_owned(),
     }
 }

@@ -1,27 +1,18 @@
 //! Checks that an encoding keeps a value: it decodes a copy, and compares the [digests](Digest) of the two.
 
-use std::{
-    any::type_name,
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::any::type_name;
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    digest::Digest,
-    format::{self, Format},
+    digest::{self, Digest},
+    format::{self, DEPTH_MAX, ENVELOPED_DEPTH_MAX, Format},
     walk::Walkable,
 };
 
-/// The number of types that get a warning. Further ones get none.
-const WARNED_TYPES_MAX: usize = 256;
 /// So many copies must have the same order before it counts as changed. A list that is filled from a hash table has a random one.
 const ORDER_TRIALS: usize = 24;
-
-/// The loss is a property of the type, so all nodes in a process share one warning. Only the log depends on this.
-static WARNED_TYPES: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 
 trait Encodable: Walkable {
     fn encode(&self, format: Format) -> Result<Bytes, String>;
@@ -35,27 +26,54 @@ impl<T: Serialize> Encodable for T {
 
 /// What a decoder makes of an encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fidelity {
+pub(super) enum Fidelity {
     Same,
     Changed,
+}
+
+/// Decodes a body, and shows the copy to a function.
+type WithCopy = fn(Format, &[u8], &mut dyn FnMut(&dyn Walkable)) -> Result<(), String>;
+
+/// The decoder of a type.
+#[derive(Clone, Copy)]
+pub(super) struct Decoder(WithCopy);
+
+impl Decoder {
+    pub(super) fn of<T: Serialize + DeserializeOwned + Send>() -> Self {
+        Self(|format, body, look| format.decode::<T>(body).map(|copy| look(&copy)))
+    }
+
+    pub(super) fn digest(self, format: Format, body: &[u8]) -> Result<Digest, String> {
+        let mut digest = Digest::default();
+        self.0(format, body, &mut |copy| digest = Digest::of(copy))?;
+        Ok(digest)
+    }
+}
+
+/// An encoding that can be decoded, but perhaps to another value.
+pub(crate) struct BestEncoding {
+    pub(crate) bytes: Bytes,
+    /// What it changes.
+    pub(crate) change: Option<String>,
 }
 
 /// A value that is to be encoded, without its type.
 pub(crate) struct Original<'a> {
     value: &'a dyn Encodable,
     digest: Digest,
-    type_name: &'static str,
-    digest_of_copy: fn(Format, &[u8]) -> Result<Digest, String>,
-}
-
-fn digest_of_copy<T: Serialize + DeserializeOwned>(format: Format, body: &[u8]) -> Result<Digest, String> {
-    Ok(Digest::of(&format.decode::<T>(body)?))
+    /// The application's type. A request or a reply has none, because its envelope would hide that.
+    type_name: Option<&'static str>,
+    decoder: Decoder,
 }
 
 impl<'a> Original<'a> {
-    /// Takes a `value` that is decoded as `T`.
-    pub(crate) fn new<T: Serialize + DeserializeOwned>(value: &'a impl Serialize) -> Self {
-        Self { value, digest: Digest::of(value), type_name: type_name::<T>(), digest_of_copy: digest_of_copy::<T> }
+    pub(crate) fn new<T: Serialize + DeserializeOwned + Send>(value: &'a T) -> Self {
+        Self { value, digest: Digest::of(value), type_name: Some(type_name::<T>()), decoder: Decoder::of::<T>() }
+    }
+
+    /// Takes a request or a reply with its envelope, which is decoded as `T`.
+    pub(super) fn enveloped<T: Serialize + DeserializeOwned + Send>(value: &'a impl Serialize) -> Self {
+        Self { value, digest: Digest::of(value), type_name: None, decoder: Decoder::of::<T>() }
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -66,26 +84,40 @@ impl<'a> Original<'a> {
         self.value
     }
 
-    /// Encodes the value without a check.
+    pub(super) fn check_depth(&self) -> Result<(), String> {
+        let limit = if self.type_name.is_some() { DEPTH_MAX } else { ENVELOPED_DEPTH_MAX };
+        if self.digest.depth > limit {
+            return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
+        }
+        Ok(())
+    }
+
+    /// Encodes the value without decoding it.
     pub(crate) fn encode_in(&self, format: Format) -> Result<Bytes, String> {
+        self.check_depth()?;
         self.value.encode(format)
     }
 
-    /// Encodes the value in the first format that keeps it, or else with a warning in the first that can be decoded.
-    ///
-    /// `draft` is a result of [`Self::encode_in`], which then is not repeated.
-    pub(crate) fn encode(&self, draft: Option<&Bytes>) -> Result<(Bytes, Fidelity), String> {
+    /// Encodes the value in the first format that keeps it. `draft` is a result of [`Self::encode_in`], which then is not repeated.
+    pub(crate) fn encode(&self, draft: Option<&Bytes>) -> Result<Bytes, String> {
+        let BestEncoding { bytes, change } = self.encode_best(draft)?;
+        change.map_or(Ok(bytes), Err)
+    }
+
+    /// Like [`Self::encode`], but if no format keeps the value, this takes the first that can be decoded.
+    pub(crate) fn encode_best(&self, draft: Option<&Bytes>) -> Result<BestEncoding, String> {
         let cbor = self.encode_checked(Format::Cbor, draft);
-        if matches!(cbor, Ok((_, Fidelity::Same))) {
-            return cbor;
+        if let Ok((bytes, Fidelity::Same)) = cbor {
+            return Ok(BestEncoding { bytes, change: None });
         }
         let json = self.encode_checked(Format::Json, draft);
-        if matches!(json, Ok((_, Fidelity::Same))) {
-            return json;
+        if let Ok((bytes, Fidelity::Same)) = json {
+            return Ok(BestEncoding { bytes, change: None });
         }
-        let changed = cbor.or_else(|error| json.map_err(|_| error))?;
-        self.warn_of_loss();
-        Ok(changed)
+        let (bytes, _) = cbor.or_else(|error| json.map_err(|_| error))?;
+        let (format, body) = format::split(&bytes)?;
+        let change = Some(self.describe_change(format, body));
+        Ok(BestEncoding { bytes, change })
     }
 
     pub(super) fn encode_checked(&self, format: Format, draft: Option<&Bytes>) -> Result<(Bytes, Fidelity), String> {
@@ -104,7 +136,7 @@ impl<'a> Original<'a> {
 
     /// Decodes `body`, and compares the copy with this value.
     pub(super) fn check(&self, format: Format, body: &[u8]) -> Result<Fidelity, String> {
-        let copy = (self.digest_of_copy)(format, body)?;
+        let copy = self.decoder.digest(format, body)?;
         if copy.content != self.digest.content {
             return Ok(Fidelity::Changed);
         }
@@ -112,29 +144,29 @@ impl<'a> Original<'a> {
             return Ok(Fidelity::Same);
         }
         for _ in 1..ORDER_TRIALS {
-            if (self.digest_of_copy)(format, body)?.promised_order != copy.promised_order {
+            if self.decoder.digest(format, body)?.promised_order != copy.promised_order {
                 return Ok(Fidelity::Same);
             }
         }
         Ok(Fidelity::Changed)
     }
 
-    /// Logs once for the type that no format keeps the value.
-    pub(super) fn warn_of_loss(&self) {
-        let mut warned = WARNED_TYPES.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new = warned.len() < WARNED_TYPES_MAX && warned.insert(self.type_name);
-        drop(warned);
-        if is_new {
-            tracing::warn!(
-                r#type = self.type_name,
-                "a value does not decode to what was encoded, so other nodes and later loads lose data; \
-                 check its type for `Some(None)`, `Some(())`, ambiguous untagged variants and flattened options"
-            );
-        }
+    /// Names the part of this value that `body` does not keep, and the likely cause.
+    pub(super) fn describe_change(&self, format: Format, body: &[u8]) -> String {
+        let mut copy = Vec::new();
+        let _ = self.decoder.0(format, body, &mut |value| copy = digest::parts(value));
+        let whole = self.type_name.unwrap_or("it");
+        let subject = match (digest::changed_part(&digest::parts(self.value), &copy), self.type_name) {
+            (None, _) => whole.to_owned(),
+            (Some(part), _) if part.name.is_empty() => part.type_name.trim_start_matches('&').to_owned(),
+            (Some(part), None) => format!("`{}` ({})", part.name, part.type_name.trim_start_matches('&')),
+            (Some(part), Some(_)) => format!("`{}` ({}) of {whole}", part.name, part.type_name.trim_start_matches('&')),
+        };
+        let cause = if self.digest.has_null_in_some {
+            "`Some(None)` and `Some(())` become `None`, so use an enum for those"
+        } else {
+            "look for an untagged variant that an earlier one matches, a flattened option, or a field that is only serialized"
+        };
+        format!("{subject} would be decoded as another value; {cause}")
     }
-}
-
-#[cfg(test)]
-pub(super) fn has_warned<T>() -> bool {
-    WARNED_TYPES.lock().unwrap().contains(type_name::<T>())
 }

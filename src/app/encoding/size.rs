@@ -424,7 +424,7 @@ mod tests {
 
     /// Compares the estimate with the allocations of a decoded copy.
     #[track_caller]
-    fn check<T: Serialize + DeserializeOwned>(original: T) {
+    fn check<T: Serialize + DeserializeOwned + Send>(original: T) {
         let encoded = value::encode(&original).unwrap();
         let mut copy = None;
         let heap = allocation_counter::measure(|| copy = value::decode::<T>(&encoded).ok());

@@ -11,19 +11,44 @@ use ciborium::Value;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use super::format::{BYTES_MAX, Format, decode};
-use super::{digest::Digest, maps, round_trip::Original};
+use super::{
+    digest::Digest,
+    format, maps, paths,
+    round_trip::{BestEncoding, Decoder, Original},
+};
 
-/// Encodes `value` in the first format that keeps its data.
-///
-/// If none does, this takes the first that can be decoded, and warns once for the type.
-pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
-    let (encoded, _) = Original::new::<T>(value).encode(None)?;
-    Ok(encoded)
+/// Encodes `value` in the first format that keeps its data, and fails if none does.
+pub(crate) fn encode<T: Serialize + DeserializeOwned + Send>(value: &T) -> Result<Bytes, String> {
+    Original::new(value).encode(None)
+}
+
+/// Like [`encode`], for a value whose loss would be worse than its change.
+pub(crate) fn encode_best<T: Serialize + DeserializeOwned + Send>(value: &T) -> Result<BestEncoding, String> {
+    Original::new(value).encode_best(None)
 }
 
 /// Like [`decode`], but also allows the changes of a type that only JSON tolerates, such as an integer that has become a float.
-pub(crate) fn decode_changed<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, String> {
+pub(crate) fn decode_changed<T: DeserializeOwned + Send>(encoded: &[u8]) -> Result<T, String> {
     decode(encoded).or_else(|error| to_json(encoded).and_then(|json| decode(&json).ok()).ok_or(error))
+}
+
+/// Returns the path of a field that is not null in `encoded`, and that `T` has dropped in decoding it as `decoded`.
+pub(crate) fn dropped_field<T: Serialize + DeserializeOwned + Send>(encoded: &[u8], decoded: &T) -> Option<String> {
+    let (format, body) = format::split(encoded).ok()?;
+    let again = format.encode(decoded).ok();
+    let path = paths::dropped(format, body, again.as_ref().map(|again| &again[1..]), Decoder::of::<T>())?;
+    Some(paths::printable(&path))
+}
+
+/// Gives the field at each path, such as `lines.note`, its new name. A path that leads nowhere changes nothing.
+pub(crate) fn with_renamed_fields(encoded: &[u8], renames: &[(&str, &str)]) -> Result<Bytes, String> {
+    let (format, body) = format::split(encoded)?;
+    let mut value: Value = format.decode(body)?;
+    for (path, name) in renames {
+        let path: Vec<&str> = path.split('.').collect();
+        paths::edit_entries(&mut value, &path, &mut |key, _| *key = Value::Text((*name).to_owned()));
+    }
+    format.encode(&value)
 }
 
 fn to_json(encoded: &[u8]) -> Option<Bytes> {
@@ -87,7 +112,6 @@ mod tests {
     use serde::{Deserialize, Deserializer};
 
     use super::*;
-    use crate::app::encoding::round_trip::has_warned;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Flat<T> {
@@ -105,17 +129,19 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_kept<T: Debug + PartialEq + Serialize + DeserializeOwned>(value: T, format: Format) {
+    fn assert_kept<T: Debug + PartialEq + Serialize + DeserializeOwned + Send>(value: T, format: Format) {
         let encoded = encode(&value).unwrap();
         assert_eq!(Format::of(&encoded), Some(format));
         assert_eq!(decode(&encoded), Ok(value));
-        assert!(!has_warned::<T>());
     }
 
+    /// `format` is the best one, and the error has `part`.
     #[track_caller]
-    fn assert_warns<T: Serialize + DeserializeOwned>(value: T, format: Format) {
-        assert_eq!(encode(&value), format.encode(&value));
-        assert!(has_warned::<T>());
+    fn assert_changed<T: Serialize + DeserializeOwned + Send>(value: T, format: Format, part: &str) {
+        let error = encode(&value).unwrap_err();
+        assert!(error.contains(part), "{error}");
+        let best = encode_best(&value).unwrap();
+        assert_eq!((Ok(best.bytes), best.change), (format.encode(&value), Some(error)));
     }
 
     #[test]
@@ -147,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_in_both_formats_is_a_warning() {
+    fn a_loss_in_both_formats_is_an_error_that_names_its_part() {
         #[derive(Serialize, Deserialize)]
         #[serde(untagged)]
         enum Number {
@@ -159,12 +185,55 @@ mod tests {
         fn reversed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
             Ok(Vec::deserialize(deserializer)?.into_iter().rev().collect())
         }
-        assert_warns(Some(None::<u8>), Format::Cbor);
-        assert_warns(vec![Some(())], Format::Cbor);
-        assert_warns(Number::Long(1), Format::Cbor);
-        assert_warns(Reversed(vec![1, 2]), Format::Cbor);
-        assert_warns(flat(u128::MAX), Format::Json);
-        assert_warns((flat(IpAddr::from([10, 0, 0, 1])), f64::NAN), Format::Cbor);
+        assert_changed(Some(None::<u8>), Format::Cbor, "`Some(None)`");
+        assert_changed(vec![Some(())], Format::Cbor, "Option<()>");
+        assert_changed(Some(Some(serde_json::Value::Null)), Format::Cbor, "`Some(None)`");
+        assert_changed(Inner { field: vec![Number::Long(1)] }, Format::Cbor, "`field` (datad_gossip::");
+        assert_changed(Number::Long(1), Format::Cbor, "Number would be decoded as another value; look for an untagged");
+        assert_changed(Reversed(vec![1, 2]), Format::Cbor, "Reversed");
+        assert_changed(flat(u128::MAX), Format::Json, "Flat<u128>");
+        assert_changed((flat(IpAddr::from([10, 0, 0, 1])), f64::NAN), Format::Cbor, "flattened");
+    }
+
+    #[test]
+    fn the_null_of_json_counts_as_none() {
+        #[derive(Serialize, Deserialize)]
+        struct Body(Box<serde_json::Value>);
+        let null = || serde_json::Value::Null;
+        let value = (Some(null()), vec![Some(Body(null().into()))], Inner { field: Some(null()) });
+        assert_eq!(encode(&value), encode(&(None::<u8>, vec![None::<u8>], Inner { field: None::<u8> })));
+    }
+
+    #[test]
+    fn both_formats_have_one_limit_of_depth() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Comment<T> {
+            content: T,
+            replies: Vec<Self>,
+        }
+        fn thread<T>(comments: usize, content: impl Fn() -> T) -> Comment<T> {
+            let reply = |inner| Comment { content: content(), replies: vec![inner] };
+            (1..comments).fold(Comment { content: content(), replies: Vec::new() }, |inner, _| reply(inner))
+        }
+        assert_kept(thread(256, || u128::MAX), Format::Cbor);
+        assert_kept(thread(250, || flat(IpAddr::from([10, 0, 0, 1]))), Format::Json);
+        assert!(encode(&thread(257, || 1)).unwrap_err().contains("512 levels"));
+        let endless = std::mem::ManuallyDrop::new(thread(100_000, || 1));
+        assert!(encode(&*endless).unwrap_err().contains("512 levels"));
+        for (format, opening) in [(Format::Cbor, 0x81), (Format::Json, b'[')] {
+            assert!(format.decode::<Value>(&vec![opening; 1 << 20]).is_err());
+        }
+    }
+
+    #[test]
+    fn fields_are_renamed_within_lists_and_maps() {
+        let old = serde_json::json!({"a": 1, "list": [{"a": 2}, {}], "map": {"x": {"a": 3}}});
+        let new = serde_json::json!({"a": 1, "list": [{"b": 2}, {}], "by_name": {"x": {"c": 3}}});
+        let renames = [("list.a", "b"), ("map.*.a", "c"), ("map", "by_name"), ("absent", "d")];
+        for format in [Format::Cbor, Format::Json] {
+            let renamed = with_renamed_fields(&format.encode(&old).unwrap(), &renames).unwrap();
+            assert_eq!(decode(&renamed), Ok(new.clone()));
+        }
     }
 
     #[test]
@@ -188,7 +257,7 @@ mod tests {
         assert_kept(HashMap::<u8, HashSet<u8>>::from_iter((0..50).map(|id| (id, (0..id).collect()))), Format::Cbor);
         assert_kept(Listed((0..50).collect()), Format::Cbor);
         let copy: Scratch = decode(&encode(&Scratch(f32::NAN, 1)).unwrap()).unwrap();
-        assert!(copy.0.is_nan() && copy.1 == 0 && !has_warned::<Scratch>());
+        assert!(copy.0.is_nan() && copy.1 == 0);
     }
 
     #[test]

@@ -22,6 +22,11 @@ pub(super) trait Observer {
     fn scalar(&mut self, scalar: Scalar<'_>);
     fn is_human_readable(&self) -> bool;
 
+    /// Returns whether the walk has to end, before it exhausts the stack.
+    fn is_too_deep(&self) -> bool {
+        false
+    }
+
     /// Reports a field that `skip_serializing_if` omits.
     fn skipped(&mut self, _name: &'static str) {}
 
@@ -165,6 +170,9 @@ impl<'a> Walk<'a> {
     }
 
     fn part<T: Serialize + ?Sized>(&mut self, part: Part<'_>, value: &T) -> Result<(), Error> {
+        if self.observer.is_too_deep() {
+            return Err(Error);
+        }
         let address = (&raw const *value).addr();
         self.observer.enter(part, Slot { type_name: type_name::<T>(), size_bytes: size_of_val(value), address });
         let result = value.serialize(Walk::new(self.observer));

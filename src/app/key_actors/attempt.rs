@@ -16,7 +16,7 @@ use crate::{
         Retry,
         calls::{self, Address, WhenFull},
     },
-    client::{Client, MessageError},
+    client::{Client, MessageError, UNREADABLE},
     core::{membership::Capability, services::Group},
     key::{Key, NodeName},
     net::{
@@ -148,16 +148,14 @@ pub(crate) fn group(protocol: &Protocol, client: &Client) -> Arc<Group> {
 }
 
 fn of_host(error: MessageError) -> Unanswered {
-    let is_limit = |reason: &str| reason.starts_with(TOO_MANY_CALLS) || reason.starts_with(TOO_MANY_INSTANCES);
-    let is_refusal = matches!(&error, MessageError::Handler { reason, .. } if is_limit(reason));
+    let refusals = [TOO_MANY_CALLS, TOO_MANY_INSTANCES, UNREADABLE];
+    let is_refusal = matches!(&error, MessageError::Handler { reason, .. } if refusals.iter().any(|start| reason.starts_with(start)));
     Unanswered { error, may_have_acted: !is_refusal }
 }
 
 fn refused(protocol: &Protocol, node: NodeName, rejection: Rejection) -> Sent {
     let error = match rejection {
-        Rejection::Malformed(reason) => {
-            MessageError::Handler { node, reason: format!("the message cannot be read: {reason}") }
-        }
+        Rejection::Malformed(reason) => MessageError::Handler { node, reason: format!("{UNREADABLE}: {reason}") },
         Rejection::NotHeld => {
             MessageError::Unknown { node, message: protocol.orders.path(), known: "other types".to_owned() }
         }

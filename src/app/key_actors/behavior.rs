@@ -12,11 +12,11 @@ use super::{
     messages::{Order, Outcome},
     observed::{Observed, Recorder},
     payload::{Payload, PendingReply, reply_channel},
-    protocol::Protocol,
+    protocol::{Protocol, decode_order},
 };
 use crate::{
     app::encoding::{
-        message::{self, Accepted},
+        round_trip::BestEncoding,
         value::{self, Format},
     },
     provider::{BoxError, reply_line},
@@ -27,12 +27,19 @@ type Question = (Payload, Box<dyn PendingReply>);
 /// An actor, and the handle that completes when it has stopped.
 type Spawned = Result<(ActorCell, JoinHandle<()>), SpawnErr>;
 
+/// A state that has been handed over.
+pub(super) struct DecodedState {
+    pub(super) state: Payload,
+    /// A field that was set, and that this node's type lacks.
+    pub(super) dropped_field: Option<String>,
+}
+
 /// A [`KeyActor`] without its types. The function that makes the actors implements it.
 pub(super) trait Behavior: Send + Sync {
     fn protocol(&self) -> &'static Protocol;
     fn idle_timeout(&self) -> Duration;
     fn decode_order(&self, encoded: &[u8]) -> Result<Order, String>;
-    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8>;
+    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>) -> Vec<u8>;
     fn spawn(
         &self,
         recorder: Recorder,
@@ -43,8 +50,8 @@ pub(super) trait Behavior: Send + Sync {
     fn hand_over(&self) -> Option<Question>;
     /// Puts `message` into the mailbox. Returns false if the actor has stopped.
     fn send(&self, actor: &ActorCell, message: Payload) -> bool;
-    fn encode_state(&self, state: Payload) -> Result<Bytes, String>;
-    fn decode_state(&self, encoded: &[u8]) -> Result<Payload, String>;
+    fn encode_state(&self, state: Payload) -> Result<BestEncoding, String>;
+    fn decode_state(&self, encoded: &[u8]) -> Result<DecodedState, String>;
     fn state_as_json(&self, encoded: &[u8]) -> Result<Bytes, String>;
     fn merge(&self, newer: Payload, older: Payload) -> Option<Payload>;
 }
@@ -59,12 +66,11 @@ impl<A: KeyActor, F: Fn() -> A + Send + Sync> Behavior for F {
     }
 
     fn decode_order(&self, encoded: &[u8]) -> Result<Order, String> {
-        let order: Order<A::Request> = message::decode(encoded)?;
-        Ok(order.map(Payload::new))
+        decode_order::<A::Request>(encoded)
     }
 
-    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>, accepted: Accepted) -> Vec<u8> {
-        reply_line(outcome.map(|outcome| outcome.map(Payload::downcast::<A::Reply>)), accepted)
+    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>) -> Vec<u8> {
+        reply_line(outcome.map(|outcome| outcome.map(Payload::downcast::<A::Reply>)))
     }
 
     fn spawn(
@@ -92,12 +98,14 @@ impl<A: KeyActor, F: Fn() -> A + Send + Sync> Behavior for F {
         actor.send_message(message.downcast::<A::Msg>()).is_ok()
     }
 
-    fn encode_state(&self, state: Payload) -> Result<Bytes, String> {
-        value::encode(state.downcast_ref::<A::Memory>())
+    fn encode_state(&self, state: Payload) -> Result<BestEncoding, String> {
+        value::encode_best(state.downcast_ref::<A::Memory>())
     }
 
-    fn decode_state(&self, encoded: &[u8]) -> Result<Payload, String> {
-        value::decode_changed::<A::Memory>(encoded).map(Payload::new)
+    fn decode_state(&self, encoded: &[u8]) -> Result<DecodedState, String> {
+        let state: A::Memory = value::decode_changed(encoded)?;
+        let dropped_field = value::dropped_field(encoded, &state);
+        Ok(DecodedState { state: Payload::new(state), dropped_field })
     }
 
     fn state_as_json(&self, encoded: &[u8]) -> Result<Bytes, String> {

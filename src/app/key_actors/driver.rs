@@ -177,8 +177,9 @@ impl Driver {
             let merged = isolated(async {
                 let newer = self.host.behavior.decode_state(kept)?;
                 let older = self.host.behavior.decode_state(&other)?;
-                let merged = self.host.behavior.merge(newer, older).ok_or(SUPERSEDED)?;
-                Ok(self.host.behavior.encode_state(merged)?)
+                let merged = self.host.behavior.merge(newer.state, older.state).ok_or(SUPERSEDED)?;
+                self.report_dropped(newer.dropped_field.or(older.dropped_field));
+                Ok(self.encode_state(merged)?)
             });
             match merged.await {
                 Ok(merged) => *kept = merged,
@@ -277,16 +278,20 @@ impl Driver {
             let mut memory = None;
             probe.close();
             self.stop(&probe, ended, Stop::Probe, &mut memory).await;
-            blank = memory.and_then(|memory| self.host.behavior.encode_state(memory).ok());
+            blank = memory.and_then(|memory| self.host.behavior.encode_state(memory).ok()).map(|best| best.bytes);
         }
         Ok((self.start(grant).await?, blank))
     }
 
     async fn start(&self, grant: &Grant) -> Result<Started, BoxError> {
         let mut memory = None;
-        if let Some(Handoff { memory: Some(bytes), version, .. }) = &grant.predecessor {
+        let mut dropped_field = None;
+        if let Some(Handoff { memory: Some(bytes), version, is_blank, .. }) = &grant.predecessor {
             match self.host.behavior.decode_state(bytes) {
-                Ok(decoded) => memory = Some((decoded, *version)),
+                Ok(decoded) => {
+                    memory = Some((decoded.state, *version));
+                    dropped_field = decoded.dropped_field.filter(|_| !is_blank);
+                }
                 // The state stays parked, so that rolling back the deploy recovers it.
                 Err(error) if *version == self.host.protocol.version() => {
                     return Err(format!("cannot decode its state; roll back, or increase VERSION: {error}").into());
@@ -298,7 +303,25 @@ impl Driver {
         let activation =
             Activation::new(self.key.clone(), grant.fence, memory, client, self.host.home.resources.clone());
         let activity = self.entry(|entry| entry.activity.clone());
-        Instance::start(&self.host.home, self.host.behavior.clone(), activation, activity).await
+        let started = Instance::start(&self.host.home, self.host.behavior.clone(), activation, activity).await?;
+        self.report_dropped(dropped_field);
+        Ok(started)
+    }
+
+    /// Reports a field that a state has lost. The actor continues without it, so that a rollback works.
+    fn report_dropped(&self, field: Option<String>) {
+        if let Some(field) = field {
+            self.host.report_loss(&self.key, &format!("it has moved without `{field}`, which this node's type lacks"));
+        }
+    }
+
+    /// Encodes a state for its move, and reports a part that this changes.
+    fn encode_state(&self, state: Payload) -> Result<Bytes, String> {
+        let best = self.host.behavior.encode_state(state).map_err(|error| format!("it cannot be encoded: {error}"))?;
+        if let Some(change) = best.change {
+            self.host.report_loss(&self.key, &format!("it has moved, but {change}"));
+        }
+        Ok(best.bytes)
     }
 
     /// Admits callers until the instance ends or has to. Returns what it leaves to a successor.
@@ -331,9 +354,7 @@ impl Driver {
             error!(actor = self.name(), key = %self.key, error, "an actor failed");
         }
         let memory = match (memory, failure) {
-            (Some(memory), _) => {
-                self.host.behavior.encode_state(memory).map_err(|error| format!("it cannot be encoded: {error}"))
-            }
+            (Some(memory), _) => self.encode_state(memory),
             (None, Some(error)) => Err(format!("the actor failed: {error}")),
             (None, None) if !is_clean => Err("the actor exceeded the handoff timeout".to_owned()),
             (None, None) if stop == Some(Stop::Move) => Err("the actor did not reply to hand_over".to_owned()),

@@ -38,10 +38,4 @@ impl Client {
     pub fn actor_messages_dropped(&self) -> u64 {
         self.shared().context.services.actor_messages_dropped.load(Relaxed)
     }
-
-    /// Returns how many requests this node's durable actors have handled without a field that their caller had set.
-    #[must_use]
-    pub fn actor_fields_dropped(&self) -> u64 {
-        self.shared().context.services.actor_fields_dropped.load(Relaxed)
-    }
 }

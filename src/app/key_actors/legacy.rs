@@ -109,7 +109,7 @@ impl Host {
 
     async fn send(&self, node: &NodeName, key: &Key, order: Order) -> Option<Result<Outcome, MessageError>> {
         let client = Client::new(self.home.shared.clone());
-        let text = self.protocol.encode(&client, order.with_borrowed_request()).ok()?;
+        let text = self.protocol.encode(order.with_borrowed_request()).ok()?;
         client.call_at(&self.protocol.orders, node, key, text).await.ok()
     }
 }

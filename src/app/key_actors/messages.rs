@@ -42,14 +42,19 @@ pub(crate) enum Order<R = Payload> {
     Read(Terms, R),
 }
 
-/// What a caller sends beside its request. A host of durable actors would take a further field for a part of the request that it drops.
+/// What a caller sends beside its request. A host would take a further field for a part of the request that it drops.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Terms {
     pub(crate) id: CallId,
-    /// The `VERSION` of the caller's type.
+    /// Only hosts of release 0.7.0 read it. See [`Terms::STRICT_VERSION`].
     pub(crate) version: u16,
     /// Whether the order stands for `Deliver`.
     pub(crate) confirms: bool,
+}
+
+impl Terms {
+    /// A durable host of release 0.7.0 refuses a request with an unknown field only if the caller's version is above its own.
+    pub(super) const STRICT_VERSION: u16 = u16::MAX;
 }
 
 /// Tells the attempts of all callers of one actor apart.

@@ -71,7 +71,7 @@ pub(crate) use self::{
     messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Offer, Order, Outcome, Release, Terms, Withdraw},
     payload::Payload,
     policy::Policy,
-    protocol::Protocol,
+    protocol::{Protocol, decode_order},
     route::{ReplyKind, Route, check_type},
     service::ActorType,
 };

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     app::{
-        encoding::message::{self, Accepted},
+        encoding::message,
         services::{deadlock::TaskId, spans},
     },
-    client::{Client, MessageError},
+    client::{MESSAGE_BYTES_MAX, MessageError},
     core::membership::ServiceId,
     key::Key,
     provider::MessageType,
@@ -22,9 +22,9 @@ use crate::{
 pub(crate) struct Protocol {
     /// Orders have the name and the version of their actor type.
     pub(crate) orders: MessageType<Outcome>,
-    /// The `VERSION` of a durable type. Its orders all have version 1, so that calls reach any host during a deployment.
-    pub(crate) durable_version: Option<u16>,
-    encode_order: fn(Order<&Payload>, Accepted, usize) -> Result<Bytes, String>,
+    /// The orders of a durable type all have version 1, so that calls reach any host during a deployment.
+    pub(crate) is_durable: bool,
+    encode_order: fn(Order<&Payload>) -> Result<Bytes, String>,
 }
 
 /// The bounds on requests and replies.
@@ -36,13 +36,13 @@ impl Protocol {
     pub(crate) fn of<A: KeyActor>() -> &'static Self {
         &const {
             let orders = MessageType::new(A::NAME, A::VERSION, A::REPEATABLE, decode_outcome::<A::Reply>);
-            Self { orders, durable_version: None, encode_order: encode_order::<A::Request> }
+            Self { orders, is_durable: false, encode_order: encode_order::<A::Request> }
         }
     }
 
-    pub(crate) const fn durable<Request: Carried, Reply: Carried>(name: &'static str, version: u16) -> Self {
+    pub(crate) const fn durable<Request: Carried, Reply: Carried>(name: &'static str) -> Self {
         let orders = MessageType::new(name, 1, false, decode_outcome::<Reply>);
-        Self { orders, durable_version: Some(version), encode_order: encode_order::<Request> }
+        Self { orders, is_durable: true, encode_order: encode_order::<Request> }
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -70,15 +70,21 @@ impl Protocol {
         *error += &format!(" (actor {} {})", self.name(), spans::id(key));
     }
 
-    /// Encodes `order` so that every member can read it.
-    pub(crate) fn encode(&self, client: &Client, order: Order<&Payload>) -> Result<Bytes, MessageError> {
-        client.encode_with(&|accepted, bytes_max| (self.encode_order)(order.clone(), accepted, bytes_max))
+    pub(crate) fn encode(&self, order: Order<&Payload>) -> Result<Bytes, MessageError> {
+        (self.encode_order)(order).map_err(|error| MessageError::NotSent(format!("it {error}")))
     }
 }
 
-fn encode_order<R: Carried>(order: Order<&Payload>, accepted: Accepted, bytes_max: usize) -> Result<Bytes, String> {
+fn encode_order<R: Carried>(order: Order<&Payload>) -> Result<Bytes, String> {
     let order = order.map(Payload::downcast_ref::<R>);
-    message::encode_as::<Order<R>>(&order, accepted, bytes_max)
+    message::encode_as::<Order<R>>(&order, MESSAGE_BYTES_MAX)
+}
+
+/// Fails if the request has a field that `R` would drop, so that no host runs a call without it.
+pub(crate) fn decode_order<R: Carried>(encoded: &[u8]) -> Result<Order, String> {
+    let order: Order<R> = message::decode(encoded)?;
+    message::require_all_fields::<Order<R>>(encoded, &order.with_borrowed_request(), 1)?;
+    Ok(order.map(Payload::new))
 }
 
 fn decode_outcome<R: Carried>(encoded: &[u8]) -> Result<Result<Outcome, String>, String> {

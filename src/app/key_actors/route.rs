@@ -76,8 +76,7 @@ impl Route<'_> {
     async fn ask_within_timeout(&self, request: Payload) -> Result<Payload, Unanswered> {
         let context = &self.client.shared().context;
         let limit = context.config.request_patience;
-        let margin =
-            if self.protocol.durable_version.is_some() { WITHDRAWAL_TIME.min(limit / 5) } else { Duration::ZERO };
+        let margin = if self.protocol.is_durable { WITHDRAWAL_TIME.min(limit / 5) } else { Duration::ZERO };
         let mut progress = Progress::default();
         let expiring = CancellationToken::new();
         let asked = async {
@@ -133,6 +132,11 @@ impl Route<'_> {
         let mut retry = Retry::default();
         while !expiring.is_cancelled() {
             let group = attempt::group(self.protocol, self.client);
+            if let Some(reason) = self.why_alone(&group) {
+                note(attempts, &shared.context.name, AttemptError::Refused(reason));
+                retry.pause(shared).await;
+                continue;
+            }
             let Some(node) = group.hosts(self.key).next() else {
                 check_type(self.client, self.protocol, &group, self.key)?;
                 let has_other_store = group.participants.iter().any(|it| group.stores.differs(&it.node));
@@ -160,7 +164,7 @@ impl Route<'_> {
                 return Err(MessageError::NotSent(format!("{} cannot use ask_once: {reason}", self.protocol.name())));
             }
             let id = group.view.supports(node, Capability::WITHDRAWALS).then(|| CallId(shared.context.next_call_id()));
-            let encoded = self.protocol.encode(self.client, self.order(&delivery, id, &request))?;
+            let encoded = self.protocol.encode(self.order(&delivery, id, &request))?;
             note(attempts, node, AttemptError::Timeout);
             let acted_before = std::mem::replace(&mut progress.may_have_acted, true);
             let outcome = match self.attempt(&delivery, id, encoded, expiring).await {
@@ -211,10 +215,16 @@ impl Route<'_> {
         Err(failed(self.key, std::mem::take(attempts)))
     }
 
+    /// Returns why this node must not start an actor in memory: its cluster may be running that. A store fences a durable one.
+    fn why_alone(&self, group: &Group) -> Option<String> {
+        let is_only_host = group.participants.len() == 1 && !self.protocol.is_durable;
+        is_only_host.then(|| self.client.shared().lifecycle.why_alone(&group.view))?
+    }
+
     fn order<'a>(&self, delivery: &Delivery<'_>, id: Option<CallId>, request: &'a Payload) -> Order<&'a Payload> {
         let is_legacy = delivery.group.legacy.contains(delivery.node);
         let confirms = delivery.has_window() || (deadlock::is_in_task() && !is_legacy);
-        let version = self.protocol.durable_version.unwrap_or(self.protocol.version());
+        let version = Terms::STRICT_VERSION;
         let is_guarded = delivery.group.view.supports(delivery.node, Capability::GUARDS);
         if let Some(reader) = self.reader.filter(|_| !is_guarded) {
             // Release 0.7.0 takes it as any other call.

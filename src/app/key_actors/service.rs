@@ -59,14 +59,14 @@ impl Service for ActorType {
         let service = (id.name.as_str(), id.version);
         let link = self.link.clone();
         let behavior = self.behavior.clone();
-        let handlers = handlers.on_any_key(&self.behavior.protocol().orders, move |key, text, accepted| {
+        let handlers = handlers.on_any_key(&self.behavior.protocol().orders, move |key, text| {
             let order = behavior.decode_order(text)?;
             let outcomes = match linked(&link) {
                 Ok(host) => host.on_order(key, order),
                 Err(_) => only(Ok(Outcome::Elsewhere)),
             };
             let behavior = behavior.clone();
-            Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome, accepted)))
+            Ok(outcomes.map(move |outcome| behavior.encode_outcome(outcome)))
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_describe);

@@ -1,8 +1,10 @@
-//! Traits whose only job is a clear compiler error. The attributes see how a type is spelled, but not what it is.
+//! What the attributes ask the compiler about a type. They see how it is spelled, but not what it is.
 
-use std::marker::PhantomData;
+use std::{error::Error, marker::PhantomData};
 
 use serde::{Serialize, de::DeserializeOwned};
+
+use super::error::CallError;
 
 /// An argument, a reply or a refusal.
 #[diagnostic::on_unimplemented(
@@ -52,7 +54,7 @@ impl<T> CanFail for anyhow::Result<T> {
 )]
 pub trait NoRefusal<'a> {}
 
-/// `TypeOf::<T>::IS_RESULT` is this type's own constant for a `Result`, and otherwise that of [`OtherType`].
+/// Has an item of its own for the types that it concerns, and otherwise that of [`OtherType`].
 #[derive(Debug)]
 pub struct TypeOf<T>(PhantomData<T>);
 
@@ -61,10 +63,37 @@ impl<T, E> TypeOf<Result<T, E>> {
     pub const IS_RESULT: bool = true;
 }
 
+impl<E: Error + Send + Sync + 'static> TypeOf<E> {
+    /// Returns the refusal that a method has passed on with `?`: its own, or that of an actor which it has called.
+    ///
+    /// # Errors
+    /// `error` has another cause. An `E` that is only its context does not count.
+    pub fn refusal_in(error: anyhow::Error) -> anyhow::Result<E> {
+        if error.chain().any(<dyn Error>::is::<E>) {
+            return error.downcast();
+        }
+        if !error.chain().any(|cause| matches!(cause.downcast_ref(), Some(CallError::<E>::Refused(_)))) {
+            return Err(error);
+        }
+        match error.downcast()? {
+            CallError::Refused(refusal) => Ok(refusal),
+            other => Err(other.into()),
+        }
+    }
+}
+
 /// See [`TypeOf`].
 pub trait OtherType {
     /// It is none.
     const IS_RESULT: bool = false;
+
+    /// Returns `error`, because `?` cannot pass on this type.
+    ///
+    /// # Errors
+    /// Always.
+    fn refusal_in<E>(error: anyhow::Error) -> anyhow::Result<E> {
+        Err(error)
+    }
 }
 
 impl<T> OtherType for TypeOf<T> {}

@@ -8,7 +8,7 @@ use std::{convert::Infallible, fmt};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::app::encoding::message::{self, Accepted};
+use crate::app::encoding::message;
 
 /// Within a reply of 4 MiB, JSON may be escaped to twice its size.
 const REFUSAL_BYTES_MAX: usize = 1 << 20;
@@ -45,14 +45,14 @@ pub enum Refusal {
 ///
 /// # Errors
 /// The refusal cannot be encoded.
-pub fn reply_of<T, E: Serialize + DeserializeOwned, R: Reply>(
+pub fn reply_of<T, E: Serialize + DeserializeOwned + Send, R: Reply>(
     result: Result<T, E>,
     wrap: fn(T) -> R,
 ) -> anyhow::Result<R> {
     match result {
         Ok(value) => Ok(wrap(value)),
         Err(refusal) => {
-            let refusal = Refusal::new(message::encode(&refusal, Accepted::JsonOrCbor, REFUSAL_BYTES_MAX))?;
+            let refusal = Refusal::new(message::encode(&refusal, REFUSAL_BYTES_MAX))?;
             Ok(R::of_error(MethodError::Refused(refusal)))
         }
     }
@@ -71,7 +71,7 @@ impl Refusal {
     ///
     /// # Errors
     /// It is no `E`.
-    pub fn decode<E: DeserializeOwned>(&self) -> Result<E, String> {
+    pub fn decode<E: DeserializeOwned + Send>(&self) -> Result<E, String> {
         let encoded = match self {
             Self::Json(text) => text.as_bytes(),
             Self::Cbor(bytes) => bytes,

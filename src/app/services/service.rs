@@ -42,6 +42,8 @@ pub(crate) struct Home {
     pub(crate) handoff_timeout: Duration,
     pub(crate) stores: StoreSettings,
     pub(crate) grace_period: Duration,
+    /// Whether the node belongs to a [test cluster](crate::testing::Cluster) or to a simulation.
+    pub(crate) is_under_test: bool,
     /// The application's own values, each in an `Arc`.
     pub(crate) resources: Arc<http::Extensions>,
 }

@@ -1,13 +1,11 @@
 //! Reports mistyped and misplaced names of settings and environment variables.
 
 use clap::{Arg, Command, error::ContextKind};
+use datad_gossip::syntax::unknown_variables;
 
 use super::{aliases, values::is_by_prefix};
 use crate::cli::features;
 
-/// Variables that others set: a node for its `--exec` program, and Kubernetes for each service.
-const FOREIGN: [&str; 6] =
-    ["DATAD_PEER_URL", "DATAD_REASON", "*_SERVICE_HOST", "*_SERVICE_PORT*", "*_PORT_*_TCP*", "*_PORT_*_UDP*"];
 const PREFIX: &str = "DATAD_";
 
 /// Returns the error message for an unknown name in the config file.
@@ -49,15 +47,7 @@ pub(crate) fn variables(program: &Command) -> Vec<String> {
         let advice = nearest.map(|nearest| format!("; did you mean {}?", nearest.display())).unwrap_or_default();
         Some(format!("ignoring the unknown variable {name}{advice}"))
     };
-    let set =
-        std::env::vars_os().filter(|(_, value)| !value.is_empty()).filter_map(|(name, _)| name.into_string().ok());
-    set.filter(|name| !known.contains(name) && !is_foreign(name)).filter_map(warning).collect()
-}
-
-fn is_foreign(name: &str) -> bool {
-    let is_service = |service: &str| std::env::var_os(format!("{service}_SERVICE_HOST")).is_some();
-    FOREIGN.iter().any(|pattern| wildmatch::WildMatch::new(pattern).matches(name))
-        || name.strip_suffix("_PORT").is_some_and(is_service)
+    unknown_variables(std::env::vars_os(), &known).into_iter().filter_map(warning).collect()
 }
 
 /// Returns the option that clap would suggest for a flag with this name.

@@ -235,11 +235,6 @@ const COUNTERS: &[Metric] = &[
     ("actor_messages_dropped", "Messages that were in a key actor's mailbox when it stopped", |now| {
         exactly(now.node.actor_messages_dropped as f64)
     }),
-    (
-        "actor_fields_dropped",
-        "Requests that a durable actor has handled without a field that the caller had set",
-        |now| exactly(now.node.actor_fields_dropped as f64),
-    ),
     ("actor_restarts", "Restarts of failed actors", |now| {
         by("actor", now.node.actors.iter().map(|actor| (actor.name, actor.restarts as f64)))
     }),

@@ -47,7 +47,6 @@ pub(crate) struct ServiceState {
     pub(crate) actor_state_losses: AtomicU64,
     pub(crate) actor_idle_stops: AtomicU64,
     pub(crate) actor_messages_dropped: AtomicU64,
-    pub(crate) actor_fields_dropped: AtomicU64,
     /// The id of the next call to an actor. It starts at random, so that callers differ.
     pub(super) call_ids: OnceLock<AtomicU64>,
     /// The calls that wait for this node's actors.
@@ -96,7 +95,6 @@ impl Default for ServiceState {
             actor_state_losses: AtomicU64::new(0),
             actor_idle_stops: AtomicU64::new(0),
             actor_messages_dropped: AtomicU64::new(0),
-            actor_fields_dropped: AtomicU64::new(0),
             call_ids: OnceLock::new(),
             stores: Mutex::default(),
             reporters: Mutex::default(),

@@ -2,7 +2,9 @@
 
 mod compiler;
 mod durable;
+mod exact_values;
 mod in_memory;
+mod passed_refusals;
 mod signatures;
 mod stored;
 mod versions;

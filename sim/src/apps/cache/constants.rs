@@ -37,7 +37,7 @@ pub(super) fn must_survive(script: &Script) -> bool {
 
 pub(super) fn setup(node: NodeBuilder, env: &Env, must_survive: bool) -> NodeBuilder {
     let env = env.clone();
-    let constants = Cache::<u8, u8>::builder("constants").loader(move |key, _| {
+    let constants = Cache::<u8, u8>::builder("constants").ttl(Duration::MAX).loader(move |key, _| {
         let is_replicated = env.record(|all: &mut Replicated| all.0.contains(&key));
         // While members change, a leader may not know who has the value.
         let has_replica = must_survive && is_replicated && ledger::is_cluster_calm(&env, env.elapsed());

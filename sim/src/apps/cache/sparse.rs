@@ -16,7 +16,7 @@ const KEYS: std::ops::Range<u8> = 100..160;
 const OVERFLOW: std::ops::Range<u32> = 1_000..3_000;
 
 pub(super) fn setup(node: NodeBuilder) -> NodeBuilder {
-    node.cache(&Cache::builder("sparse").max_bytes(1 << 20).loader(|key, _| load(key)))
+    node.cache(&Cache::builder("sparse").ttl(Duration::MAX).max_bytes(1 << 20).loader(|key, _| load(key)))
 }
 
 async fn load(key: u32) -> Result<Option<u64>, StoreError> {

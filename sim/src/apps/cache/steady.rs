@@ -24,7 +24,7 @@ const REUNION: Duration = Duration::from_secs(5);
 struct Loads(u64);
 
 pub(super) fn setup(node: NodeBuilder, has_stalls: bool) -> NodeBuilder {
-    node.cache(&Cache::builder("steady").loader(move |key, _| load(key, has_stalls)))
+    node.cache(&Cache::builder("steady").ttl(Duration::MAX).loader(move |key, _| load(key, has_stalls)))
 }
 
 async fn load(key: u64, has_stalls: bool) -> anyhow::Result<Option<u64>> {
