@@ -95,3 +95,31 @@ async fn a_cluster_replaces_a_stopped_one_and_yields_when_that_returns() {
     subscribe(&production, 2).await.unwrap();
     eventually("the successor yields", || is_excluded(&successor)).await;
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Invoice;
+
+#[durable(name = "invoice", id = ())]
+impl Invoice {
+    async fn read(&self) {}
+}
+
+#[tokio::test]
+async fn the_senior_cluster_hosts_a_type_that_the_junior_one_had_first() {
+    let store = MemoryStore::default();
+    let key = ClusterKey::generate();
+    let (production, _) = start(&store, "production", &[&key]).await;
+    subscribe(&production, 0).await.unwrap();
+    let with_invoices = async |cluster: &str| {
+        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        let config =
+            NodeConfig { listen, cluster: Some(cluster.into()), profile: Profile::local(), ..NodeConfig::default() };
+        let node = Node::builder(name("node")).config(config).credentials(Credentials::ClusterKey(key.clone()));
+        let node = node.durable::<Invoice>(store.clone()).start().await.unwrap();
+        Invoice::at(&node.client(), &()).read().await.unwrap();
+        node
+    };
+    let staging = with_invoices("staging").await;
+    let _production = with_invoices("production").await;
+    eventually("staging yields", || is_excluded(&staging)).await;
+}

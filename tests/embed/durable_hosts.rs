@@ -301,17 +301,15 @@ fn order<const VERSION: u16>(coupon: Option<&str>) -> Order<VERSION, New> {
 }
 
 #[tokio::test]
-async fn an_old_host_refuses_or_reports_a_field_that_it_would_drop() {
-    let warnings = Warnings::collect();
+async fn an_old_host_refuses_a_field_that_it_would_drop() {
     let cluster = host::<Order<1, Old>>(MemoryStore::default()).await;
     let client = cluster.client(0);
     let error = client.durable::<Order<2, New>>(&1).ask(order(Some("half"))).await.unwrap_err();
     assert!(matches!(&error, DurableError::NotApplied(text) if text.contains("coupon")), "{error}");
     assert_eq!(client.durable::<Order<2, New>>(&1).ask(order(None)).await, Ok(1));
-    for tickets in [2, 3] {
-        assert_eq!(client.durable::<Order<1, New>>(&1).ask(order(Some("half"))).await, Ok(tickets));
-    }
-    assert_eq!((client.actor_fields_dropped(), warnings.count("coupon")), (2, 1));
+    let error = client.durable::<Order<1, New>>(&1).ask_once("key", order(Some("half"))).await.unwrap_err();
+    assert!(matches!(&error, DurableError::NotApplied(text) if text.contains("`coupon`")), "{error}");
+    assert_eq!(client.durable::<Order<1, New>>(&1).ask_once("key", order(None)).await, Ok(2));
 }
 
 #[tokio::test]

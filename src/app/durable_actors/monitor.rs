@@ -68,6 +68,8 @@ struct Status {
     report: StoreReport,
     health: StoreHealth,
     trial: Trial,
+    /// Whether the store has ever taken a write of this process, or that of a check.
+    has_taken_write: bool,
     tenancy: Tenancy,
     /// Why the store has not told which cluster hosts, if its last request for that has failed.
     tenancy_failure: Option<String>,
@@ -325,6 +327,18 @@ impl Monitor {
         }
     }
 
+    /// Takes in whether a heartbeat was written. Until one was, a failure may mean that the store is read-only.
+    pub(super) async fn note_heartbeat(&self, is_written: bool) {
+        let has_taken_write = {
+            let mut status = self.status();
+            status.has_taken_write |= is_written;
+            status.has_taken_write
+        };
+        if !has_taken_write {
+            self.diagnose().await;
+        }
+    }
+
     /// Returns why calls should go to another node. It knows that sooner than the gossip.
     pub(super) fn unfit(&self, group: &Group) -> Option<Unfit> {
         let status = self.status();
@@ -429,6 +443,7 @@ impl Monitor {
         }
         let mut status = self.status();
         let was_failing = status.health.failure().is_some();
+        status.has_taken_write |= result.is_ok() && depth == Depth::Rows;
         if result.is_err() || depth == Depth::Rows {
             status.health.checked(result);
         }
@@ -524,7 +539,15 @@ impl Status {
         match &self.trial {
             Trial::Pending => Some("its first answer".to_owned()),
             Trial::Failed(reason) => {
-                group.stores.works_elsewhere(me).then(|| format!("access to it, which other hosts have: {reason}"))
+                let has_worked_elsewhere = group.stores.works_elsewhere(me) || self.report.expected.is_some();
+                has_worked_elsewhere.then(|| format!("access to it, which other hosts have: {reason}"))
+            }
+            Trial::Passed
+                if let Some(reason) = self.health.failure()
+                    && !self.has_taken_write
+                    && group.stores.works_elsewhere(me) =>
+            {
+                Some(format!("a write to it, which other hosts can make: {reason}"))
             }
             Trial::Passed if self.report.identity.is_some() && self.report.rank == StoreRank::New => {
                 Some("a comparison with those of the other hosts".to_owned())

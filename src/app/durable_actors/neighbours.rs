@@ -26,6 +26,8 @@ use crate::{
 /// No type can have these names.
 const HEARTBEATS: &str = "datad-gossip/hosts";
 const CLUSTERS: &str = "datad-gossip/clusters";
+/// The id of the row that has the order of the clusters of all types.
+const ALL_TYPES: &str = "*";
 /// The snapshots and the overdue types are read with every third heartbeat.
 const HEARTBEATS_PER_SNAPSHOT: u64 = 3;
 /// Calls wait while it is undecided which cluster hosts.
@@ -81,6 +83,7 @@ impl Host {
         let mut swapped = Ok(());
         if is_delegate || lookout.takes_part.is_none() || lookout.seniority.needs_heartbeat() {
             swapped = self.swap_heartbeat(lookout, &own).await;
+            self.monitor.note_heartbeat(swapped.is_ok()).await;
         }
         // The first swap of a store finds nothing, but the second does.
         if swapped.is_ok() && lookout.takes_part.is_none() {
@@ -135,31 +138,49 @@ impl Host {
         Ok(())
     }
 
-    /// Reads the row of clusters, and writes it until `seniority` agrees with it.
+    /// Reads the type's row of clusters, and writes it until `seniority` agrees with it. At first, it does so with that of all types too.
     async fn follow_clusters(&self, seniority: &mut Seniority, own: &ClusterId) -> Result<(), String> {
         let context = &self.shared().context;
-        let store = self.monitor.store();
-        let id = StateId { actor: CLUSTERS, id: self.name().to_owned() };
+        let mut version_of_all = None;
+        if !seniority.is_enrolled(own) {
+            let (version, order) = self.load_clusters(ALL_TYPES).await?;
+            seniority.set_order(order);
+            version_of_all = Some(version);
+        }
         for _ in 0..READS_MAX {
-            let stored = self.ask_store(store.load(&id)).await?;
-            let known = match &stored.state {
-                Some(record) => ciborium::from_reader(&record[..]).map_err(|error| error.to_string())?,
-                None => KnownClusters::default(),
-            };
-            let Some(next) = seniority.read(context.uptime(), own, stored.version, known) else { break };
+            let (version, known) = self.load_clusters(self.name()).await?;
+            let Some(next) = seniority.read(context.uptime(), own, version, known) else { break };
             // A senior cluster does not wait for the write.
             self.monitor.set_tenancy(seniority.tenancy());
-            let save = async {
-                match store.save(&id, stored.version, calls::encode(&next)).await {
-                    Err(SaveError::Conflict) => Ok(None),
-                    saved => Ok(Some(saved?)),
-                }
-            };
-            if let Some(version) = self.ask_store(save).await.inspect_err(|_| seniority.found_nobody())? {
+            let saved = self.save_clusters(self.name(), version, &next).await;
+            if let Some(version) = saved.inspect_err(|_| seniority.found_nobody())? {
                 seniority.written(context.uptime(), version);
             }
         }
+        if let Some(version) = version_of_all
+            && let Some(order) = seniority.enroll(own)
+        {
+            self.save_clusters(ALL_TYPES, version, &order).await?;
+        }
         Ok(())
+    }
+
+    async fn load_clusters(&self, id: &str) -> Result<(u64, KnownClusters), String> {
+        let stored = self.ask_store(self.monitor.store().load(&StateId { actor: CLUSTERS, id: id.to_owned() })).await?;
+        let known = stored.state.map(|record| ciborium::from_reader(&record[..])).transpose();
+        Ok((stored.version, known.map_err(|error| error.to_string())?.unwrap_or_default()))
+    }
+
+    /// Returns the new version, or `None` after a conflict.
+    async fn save_clusters(&self, id: &str, expected: u64, known: &KnownClusters) -> Result<Option<u64>, String> {
+        let id = StateId { actor: CLUSTERS, id: id.to_owned() };
+        let save = async {
+            match self.monitor.store().save(&id, expected, calls::encode(known)).await {
+                Err(SaveError::Conflict) => Ok(None),
+                saved => Ok(Some(saved?)),
+            }
+        };
+        self.ask_store(save).await
     }
 
     async fn ask_store<T>(&self, request: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {

@@ -52,7 +52,11 @@ impl Topic {
             "renew the certificate, or remove an unused one from its file; if it is valid, fix the clock";
         match self {
             Self::Starting => (Severity::Pending, "unready", "wait for it to finish starting"),
-            Self::Unready => (Severity::Error, "unready", "check DNS, UDP in both directions, and the cluster key"),
+            Self::Unready => (
+                Severity::Error,
+                "unready",
+                "provide what it waits for; for members, check DNS, UDP in both directions, and the cluster key",
+            ),
             Self::Dns => (Severity::Warning, "dns", "check the name server, the DNS record, and the name in --seed"),
             // A list of seeds often outlives one of its nodes.
             Self::SilentSeed => {

@@ -1,6 +1,7 @@
 //! Decides which of several clusters on one store hosts a type (pure): the one that the store has known for longest, while it runs.
 //!
-//! One row lists the clusters in the order of their arrival, and names the one that hosts. Every node keeps reading it.
+//! The type's row lists its clusters, and names the one that hosts. Every node keeps reading it. Another row has the order in which the
+//! clusters of all types have arrived. It gives a cluster its place, because a new type reaches staging before production.
 //!
 //! ```text
 //!   a junior cluster is named, or this one --> Hosting, at once
@@ -64,6 +65,12 @@ pub(crate) struct Seniority {
     watch: Option<(u64, Duration)>,
     version_read: u64,
     owes_heartbeat: bool,
+    /// The row of all types, as last read.
+    order: KnownClusters,
+    /// The clusters that precede this one in the type's row.
+    seniors: Vec<ClusterId>,
+    /// How the row of all types has had this cluster.
+    enrolled_as: Option<ClusterId>,
 }
 
 impl ClusterId {
@@ -81,14 +88,22 @@ impl KnownClusters {
         self.clusters.iter().position(|known| known.is_same(cluster))
     }
 
-    /// Appends `cluster`. In a full list, it replaces the most junior one that does not host.
-    fn add(&mut self, cluster: ClusterId) {
+    /// Adds `cluster` before the first that follows it in `order`, or else at the end. In a full list, it replaces the most junior one
+    /// that does not host.
+    fn add(&mut self, cluster: ClusterId, order: &Self) {
         if self.clusters.len() >= CLUSTERS_MAX {
             let last = self.clusters.len() - 1;
             self.clusters.remove(if self.host == last { last - 1 } else { last });
             self.host = self.host.min(last - 1);
         }
-        self.clusters.push(cluster);
+        let rank = order.place_of(&cluster);
+        let is_junior =
+            |known: &ClusterId| rank.is_some_and(|rank| order.place_of(known).is_none_or(|other| other > rank));
+        let place = self.clusters.iter().position(is_junior).unwrap_or(self.clusters.len());
+        if place <= self.host && !self.clusters.is_empty() {
+            self.host += 1;
+        }
+        self.clusters.insert(place, cluster);
     }
 }
 
@@ -143,9 +158,10 @@ impl Seniority {
             if !known.clusters.is_empty() && self.tenancy == Tenancy::Hosting {
                 self.tenancy = Tenancy::Undecided;
             }
-            known.add(own.clone());
+            known.add(own.clone(), &self.order);
             return Some(known);
         };
+        self.seniors = known.clusters[..place].to_vec();
         let before = known.clone();
         if known.clusters[place] == *own {
             self.entered_as = Some(own.clone());
@@ -173,6 +189,33 @@ impl Seniority {
             self.watch.is_none()
         };
         (must_write || known != before).then_some(known)
+    }
+
+    /// Returns whether the row of all types has had this cluster. Until then, each turn reads that first.
+    pub(crate) fn is_enrolled(&self, own: &ClusterId) -> bool {
+        self.enrolled_as.as_ref() == Some(own)
+    }
+
+    pub(crate) fn set_order(&mut self, order: KnownClusters) {
+        self.order = order;
+    }
+
+    /// Returns what to write in place of the row of all types. Its seniors come first, because release 0.7.0 does not add itself.
+    pub(crate) fn enroll(&mut self, own: &ClusterId) -> Option<KnownClusters> {
+        let mut order = self.order.clone();
+        if let Some(place) = order.place_of(own) {
+            order.clusters[place] = own.clone();
+        }
+        for cluster in self.seniors.iter().chain([own]) {
+            if order.place_of(cluster).is_none() {
+                order.add(cluster.clone(), &KnownClusters::default());
+            }
+        }
+        if order == self.order {
+            self.enrolled_as = Some(own.clone());
+            return None;
+        }
+        Some(order)
     }
 
     pub(crate) fn written(&mut self, now: Duration, version: u64) {
@@ -203,6 +246,7 @@ mod tests {
     #[derive(Default)]
     struct Database {
         row: (u64, KnownClusters),
+        order: KnownClusters,
         heartbeat: Option<ClusterId>,
         now: Duration,
     }
@@ -223,9 +267,15 @@ mod tests {
                     if seniority.needs_heartbeat() {
                         seniority.swapped(own, self.heartbeat.replace(own.clone()));
                     }
+                    seniority.set_order(self.order.clone());
                     while let Some(next) = seniority.read(self.now, own, self.row.0, self.row.1.clone()) {
                         self.row = (self.row.0 + 1, next);
                         seniority.written(self.now, self.row.0);
+                    }
+                    if !seniority.is_enrolled(own)
+                        && let Some(order) = seniority.enroll(own)
+                    {
+                        self.order = order;
                     }
                 }
             }
@@ -261,6 +311,17 @@ mod tests {
         let found = database.run(1, &mut [&mut senior, &mut junior]);
         assert!(found[0] == Tenancy::Hosting && found[1] != Tenancy::Hosting, "{found:?}");
         assert_eq!(database.run(20, &mut [&mut senior, &mut junior]), [Tenancy::Hosting, excluded()]);
+    }
+
+    #[test]
+    fn a_senior_cluster_gets_a_type_that_a_junior_one_had_first() {
+        let mut old_type = Database::default();
+        old_type.run(2, &mut [&mut node("a", &[1])]);
+        let mut new_type = Database { order: old_type.order, ..Database::default() };
+        let [mut senior, mut junior] = [node("a", &[1]), node("b", &[2])];
+        assert_eq!(new_type.run(2, &mut [&mut junior]), [Tenancy::Hosting]);
+        assert_eq!(new_type.run(1, &mut [&mut senior]), [Tenancy::Hosting]);
+        assert_eq!(new_type.run(20, &mut [&mut senior, &mut junior]), [Tenancy::Hosting, excluded()]);
     }
 
     #[test]

@@ -71,7 +71,13 @@ impl Stores {
     pub(crate) fn compare(&self, node: &NodeName, own: StoreReport, is_over: impl Fn(u64) -> bool) -> StoreReport {
         let own = StoreReport { expected: own.expected.filter(|identity| !is_over(*identity)), ..own };
         let votes = self.others(node).filter_map(vote).filter(|(identity, _)| !is_over(*identity));
-        let expected = preferred_to(&own, votes.chain(vote(&own)));
+        let votes = votes.chain(vote(&own));
+        // Its store may turn out to be another one when the hosts have gone.
+        if own.identity.is_none() && own.has_messages.is_none() {
+            let expected = choose(votes.filter(|(_, weight)| matches!(weight, Weight::Host | Weight::Witness)));
+            return StoreReport { expected, ..own };
+        }
+        let expected = preferred_to(&own, votes);
         let rank = match (expected, own.identity) {
             (Some(_), _) => StoreRank::Rejected,
             (None, Some(_)) => StoreRank::Established,
@@ -104,12 +110,11 @@ fn preferred_to(own: &StoreReport, votes: impl Iterator<Item = (u64, Weight)> + 
 }
 
 fn vote(report: &StoreReport) -> Option<(u64, Weight)> {
-    let identity = report.identity?;
     Some(match (report.rank, report.expected) {
-        (StoreRank::Established, _) => (identity, Weight::Host),
-        (StoreRank::Rejected, Some(expected)) => (expected, Weight::Witness),
-        (StoreRank::New, _) => (identity, Weight::Newcomer),
-        (StoreRank::Rejected, None) => (identity, Weight::Successor),
+        (StoreRank::Established, _) => (report.identity?, Weight::Host),
+        (_, Some(expected)) => (expected, Weight::Witness),
+        (StoreRank::New, None) => (report.identity?, Weight::Newcomer),
+        (StoreRank::Rejected, None) => (report.identity?, Weight::Successor),
     })
 }
 
@@ -187,6 +192,15 @@ mod tests {
             assert_eq!(later, report(identity, StoreRank::Rejected, Some(2)));
         }
         assert_eq!(next(report(2, StoreRank::New, None), Some(rejected)).rank, StoreRank::Established);
+    }
+
+    #[test]
+    fn a_node_whose_store_has_not_answered_remembers_that_of_the_hosts() {
+        let waiting = next(next(StoreReport::default(), Some(report(2, StoreRank::Established, None))), None);
+        let answered = |identity| StoreReport { identity, has_messages: Some(true), ..waiting };
+        assert_eq!(next(answered(Some(1)), None).rank, StoreRank::Rejected);
+        assert_eq!(next(answered(Some(2)), None).rank, StoreRank::Established);
+        assert_eq!(next(answered(None), None).expected, None);
     }
 
     #[test]

@@ -110,3 +110,15 @@ async fn a_bad_path_or_a_foreign_file_is_refused_and_left_unchanged() {
         assert_eq!(std::fs::read(&file).unwrap(), before);
     }
 }
+
+#[tokio::test]
+async fn a_save_fails_once_the_file_is_deleted_or_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let [file, backup] = ["states.db", "backup.db"].map(|name| folder.path().join(name));
+    let store = SqliteStore::open(&file).await.unwrap();
+    std::fs::copy(&file, &backup).unwrap();
+    std::fs::remove_file(&file).unwrap();
+    assert_not_applied(store.save(&id("a"), 0, "1".into()).await, "deleted");
+    std::fs::rename(&backup, &file).unwrap();
+    assert_not_applied(store.save(&id("a"), 0, "1".into()).await, "replaced");
+}

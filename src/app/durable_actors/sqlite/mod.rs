@@ -76,6 +76,11 @@ type ReadCall = Box<dyn FnOnce(&Connection) + Send>;
 type WriteResult = Box<dyn Any + Send>;
 type WriteOperation = Box<dyn FnOnce(&mut Transaction<'_>) -> rusqlite::Result<WriteResult> + Send>;
 
+struct OpenedFile {
+    path: PathBuf,
+    identity: String,
+}
+
 struct WriteCall {
     operation: WriteOperation,
     size_bytes: usize,
@@ -109,13 +114,16 @@ impl SqliteStore {
         ensure!(!is_read_only(&mut writer)?, "it is read-only; check its permissions");
         writer.execute_batch(CREATE_MESSAGES)?;
         let random: String = writer.query_row("SELECT identity FROM datad_identity", (), |row| row.get(0))?;
-        let identity = format!("sqlite:{random}:{}", file_identity(path)?);
+        let file = OpenedFile { path: std::path::absolute(path)?, identity: file_identity(path)? };
+        let identity = format!("sqlite:{random}:{}", file.identity);
         let reader = connect(path)?;
 
         let (reads, read_calls) = mpsc::channel(QUEUED_CALLS_MAX);
         let (writes, write_calls) = mpsc::channel(QUEUED_CALLS_MAX);
         thread::Builder::new().name("sqlite-reader".to_owned()).spawn(move || serve_reads(&reader, read_calls))?;
-        thread::Builder::new().name("sqlite-writer".to_owned()).spawn(move || serve_writes(writer, write_calls))?;
+        thread::Builder::new()
+            .name("sqlite-writer".to_owned())
+            .spawn(move || serve_writes(writer, &file, write_calls))?;
         Ok(Self { path: path.to_owned(), identity, reads, writes })
     }
 
@@ -314,9 +322,18 @@ fn read_row(connection: &Connection, sql: &str, id: &StateId) -> Result<Stored, 
     Ok(Stored { version: version.try_into()?, state: state.map(Bytes::from) })
 }
 
-fn serve_writes(mut connection: Connection, mut calls: mpsc::Receiver<WriteCall>) {
+fn begin<'c>(connection: &'c mut Connection, file: &OpenedFile) -> anyhow::Result<Transaction<'c>> {
+    // SQLite would go on writing to the file that it has open, which the next start does not find.
+    ensure!(
+        file_identity(&file.path).is_ok_and(|identity| identity == file.identity),
+        "the file has been deleted, moved or replaced; restart the process"
+    );
+    Ok(connection.transaction_with_behavior(TransactionBehavior::Immediate)?)
+}
+
+fn serve_writes(mut connection: Connection, file: &OpenedFile, mut calls: mpsc::Receiver<WriteCall>) {
     while let Some(first) = calls.blocking_recv() {
-        match connection.transaction_with_behavior(TransactionBehavior::Immediate) {
+        match begin(&mut connection, file) {
             Ok(transaction) => commit_group(transaction, first, &mut calls),
             Err(error) => {
                 // Otherwise each queued write would wait for the lock in turn.
