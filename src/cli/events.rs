@@ -85,7 +85,7 @@ pub(super) async fn follow(
     loop {
         let begin = last.as_ref().map_or(("since", since.as_str()), |last| ("after", last.as_str()));
         let mut messages = match endpoint.stream("events", &[("prefix", prefix), begin]).await {
-            Ok(response) => Messages::of(response),
+            Ok(response) => stream::messages(response),
             // Retry only after a successful connection.
             Err(error) if !has_connected => return Err(error.into()),
             Err(error) => {

@@ -47,11 +47,7 @@ fn text(origin: &Origin, url: &str, program: &str) -> String {
 
 /// Quotes a word for the shell, if necessary.
 fn shell_quote(word: &str) -> String {
-    if word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._".contains(&b)) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
+    shlex::try_quote(word).map_or_else(|_| word.to_owned(), Into::into)
 }
 
 /// Returns an example repository that fits the template.

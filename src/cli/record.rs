@@ -109,7 +109,7 @@ struct Recording {
 impl Recording {
     /// Writes the first line.
     async fn begin(endpoint: &Endpoint, path: &PathBuf) -> anyhow::Result<Self> {
-        let mut messages = Messages::of(endpoint.stream("requests", &[]).await?);
+        let mut messages = stream::messages(endpoint.stream("requests", &[]).await?);
         let settings = messages.next().await.context("the node did not send its settings")?;
         let settings = serde_json::from_str(&settings.data)
             .context("cannot parse the node's settings; it may run a newer version")?;
@@ -232,7 +232,7 @@ async fn listen(endpoint: Endpoint, node: NodeName, keeps: bool, sender: Sender<
                 if keeps {
                     let _ = sender.send(Observation::Reached(node.clone())).await;
                 }
-                let mut messages = Messages::of(response);
+                let mut messages = stream::messages(response);
                 let _settings = messages.next().await;
                 while let Some(message) = messages.next().await {
                     let observation = match serde_json::from_str(&message.data) {

@@ -8,8 +8,7 @@
 
 use std::{fmt, path::PathBuf};
 
-use hkdf::Hkdf;
-use sha2::Sha256;
+use ring::hkdf::{HKDF_SHA256, Salt};
 
 use crate::{
     key::NodeName,
@@ -60,9 +59,11 @@ impl ClusterKey {
     pub(super) fn derive(&self, purpose: &str) -> impl Iterator<Item = [u8; KEY_BYTES]> {
         self.secrets().map(move |secret| {
             let mut output = [0; KEY_BYTES];
-            Hkdf::<Sha256>::new(Some(b"datad-gossip"), secret)
-                .expand(purpose.as_bytes(), &mut output)
-                .expect("32 bytes are a valid HKDF-SHA256 output length");
+            Salt::new(HKDF_SHA256, b"datad-gossip")
+                .extract(secret)
+                .expand(&[purpose.as_bytes()], HKDF_SHA256)
+                .and_then(|key| key.fill(&mut output))
+                .expect("32 bytes are the output length of HKDF-SHA256");
             output
         })
     }

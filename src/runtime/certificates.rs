@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::{
     core::health::{CertificateKind, Concern, Expiries},
-    syntax::{decode_pem, der::expiry_times},
+    syntax::{decode_pem, x509::expiry_times},
     world::World,
 };
 

@@ -1,12 +1,12 @@
 //! The syntax that all hand-written input shares: text encodings, line-based files, durations and variables.
 //! `printable` escapes output.
 
-pub(crate) mod der;
 mod duration;
 mod encoding;
 pub(crate) mod lines;
 pub(crate) mod printable;
 mod variables;
+pub(crate) mod x509;
 
 #[cfg(feature = "gateway")]
 pub(crate) use self::encoding::decode_valid_lines;

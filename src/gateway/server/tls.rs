@@ -49,7 +49,7 @@ use crate::{
         auth::{access::Peer, certificate::subject_of},
         reloadable::{POLL_INTERVAL, Reloadable, file_error},
     },
-    syntax::{der::expiry_times, read_pem},
+    syntax::{x509::expiry_times, read_pem},
     util::header::header_value,
 };
 

@@ -11,6 +11,8 @@ use rustls::{
     server::ParsedCertificate,
 };
 
+use crate::syntax::x509;
+
 #[derive(Debug)]
 pub(super) struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
@@ -87,12 +89,8 @@ fn lacks_issuer(error: &Error) -> bool {
 
 /// Searches the subject of a trusted certificate for this common name.
 fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    /// In DER, the type and the length of the string follow it.
-    const OID: [u8; 5] = [6, 3, 0x55, 4, 3];
-    let Ok(certificate) = webpki::EndEntityCert::try_from(certificate) else { return false };
-    certificate.subject().windows(OID.len() + 2 + host.len()).any(|attribute| {
-        let Some([_, length, name @ ..]) = attribute.strip_prefix(&OID) else { return false };
-        usize::from(*length) == host.len() && name.eq_ignore_ascii_case(host.as_bytes())
+    x509::parse(certificate).is_some_and(|certificate| {
+        x509::common_names(&certificate).any(|name| name.value().eq_ignore_ascii_case(host.as_bytes()))
     })
 }
 

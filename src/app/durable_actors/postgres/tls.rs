@@ -7,20 +7,18 @@ use std::{
     convert::Infallible,
     io,
     path::{Path, PathBuf},
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{self, Poll},
 };
 
 use anyhow::{Context, bail, ensure};
 use deadpool_postgres::tokio_postgres::{
     Socket,
-    tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream},
+    tls::{MakeTlsConnect, TlsConnect},
 };
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
@@ -32,7 +30,7 @@ use rustls::{
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
     certificate::Certificate,
@@ -42,16 +40,16 @@ use super::{
 /// The TLS settings of one connection.
 #[derive(Clone)]
 pub(super) struct TlsConnector {
-    config: Arc<ClientConfig>,
+    inner: MakeRustlsConnect,
     was_used: Arc<AtomicBool>,
 }
 
 pub(super) struct TlsHandshake {
-    connector: TlsConnector,
-    host: String,
+    inner: <MakeRustlsConnect as MakeTlsConnect<Socket>>::TlsConnect,
+    was_used: Arc<AtomicBool>,
 }
 
-pub(super) struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
+type TlsSocket = <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream;
 
 #[derive(Debug)]
 struct Verifier {
@@ -110,7 +108,7 @@ impl TlsConnector {
         };
         // `sslnegotiation=direct` requires it.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Self { config: Arc::new(config), was_used: Arc::default() }
+        Self { inner: MakeRustlsConnect::new(config), was_used: Arc::default() }
     }
 }
 
@@ -148,7 +146,7 @@ fn read_client_key(settings: &TlsSettings) -> anyhow::Result<Option<CertifiedKey
     let key = ring::sign::any_supported_type(&key).with_context(unreadable)?;
     // The same check in rustls rejects certificates of version 1.
     if let (Some(certificate), Some(public_key)) = (Certificate::parse(&chain[0]), key.public_key())
-        && certificate.public_key() != public_key
+        && certificate.public_key != public_key
     {
         bail!("sslkey {} does not belong to sslcert {}", key_path.display(), path.display());
     }
@@ -182,7 +180,7 @@ impl Roots {
         let certificate = parse(der)?;
         // webpki accepts neither a root as the server's own certificate, nor version 1.
         let is_root = certificate.is_self_issued() && self.private.contains(der);
-        if !is_root && (!certificate.is_version_1 || self.private.is_empty()) {
+        if !is_root && (!certificate.is_version_1() || self.private.is_empty()) {
             let parsed = ParsedCertificate::try_from(der)?;
             let result =
                 verify_server_cert_signed_by_trust_anchor(&parsed, &self.store, intermediates, now, algorithms.all);
@@ -201,11 +199,9 @@ impl Roots {
         Ok(())
     }
 
-    fn has_signed(&self, certificate: &Certificate<'_>, algorithms: WebPkiSupportedAlgorithms) -> bool {
-        let mut issuers = self.store.roots.iter().filter(|root| *root.subject == *certificate.issuer);
-        issuers.any(|root| {
-            root.name_constraints.is_none() && certificate.is_signed_by(&webpki::spki_for_anchor(root), algorithms.all)
-        })
+    fn has_signed(&self, certificate: &Certificate, algorithms: WebPkiSupportedAlgorithms) -> bool {
+        let mut roots = self.store.roots.iter();
+        roots.any(|root| root.name_constraints.is_none() && certificate.is_signed_by(root, algorithms.all))
     }
 
     fn verify_host(
@@ -215,8 +211,8 @@ impl Roots {
         host: &ServerName<'_>,
     ) -> Result<(), rustls::Error> {
         // webpki checks only alternative names against name constraints, so a Common Name could evade them.
-        let mut authorities = self.private.iter().chain(intermediates).filter_map(|der| Certificate::parse(der));
-        if self.private.is_empty() || authorities.any(|authority| authority.has_name_constraints()) {
+        let mut authorities = self.private.iter().chain(intermediates).map(|der| Certificate::parse(der));
+        if self.private.is_empty() || authorities.any(|ca| ca.is_none_or(|ca| ca.has_name_constraints())) {
             return verify_server_name(&ParsedCertificate::try_from(der)?, host);
         }
         if !parse(der)?.is_for_host(&host.to_str()) {
@@ -250,7 +246,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let public_key = parse(der)?.public_key();
+        let public_key = parse(der)?.public_key;
         let key = webpki::RawPublicKeyEntity::try_from(&public_key).map_err(|_| CertificateError::BadEncoding)?;
         let schemes = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         for algorithm in schemes.flat_map(|(_, algorithms)| *algorithms) {
@@ -267,7 +263,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature_with_raw_key(message, &parse(der)?.public_key(), signed, &self.algorithms)
+        verify_tls13_signature_with_raw_key(message, &parse(der)?.public_key, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -275,7 +271,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-fn parse(der: &[u8]) -> Result<Certificate<'_>, CertificateError> {
+fn parse(der: &[u8]) -> Result<Certificate, CertificateError> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding)
 }
 
@@ -298,7 +294,8 @@ impl MakeTlsConnect<Socket> for TlsConnector {
     type Error = Infallible;
 
     fn make_tls_connect(&mut self, host: &str) -> Result<TlsHandshake, Infallible> {
-        Ok(TlsHandshake { connector: self.clone(), host: host.to_owned() })
+        let inner = MakeTlsConnect::<Socket>::make_tls_connect(&mut self.inner, host)?;
+        Ok(TlsHandshake { inner, was_used: self.was_used.clone() })
     }
 }
 
@@ -308,47 +305,7 @@ impl TlsConnect<Socket> for TlsHandshake {
     type Future = BoxFuture<'static, io::Result<TlsSocket>>;
 
     fn connect(self, socket: Socket) -> Self::Future {
-        self.connector.was_used.store(true, Ordering::Relaxed);
-        async move {
-            let host = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            let connector = tokio_rustls::TlsConnector::from(self.connector.config);
-            connector.connect(host, socket).await.map(TlsSocket).map_err(explain)
-        }
-        .boxed()
-    }
-}
-
-impl TlsStream for TlsSocket {
-    fn channel_binding(&self) -> ChannelBinding {
-        let (_, session) = self.0.get_ref();
-        let der = session.peer_certificates().and_then(<[_]>::first);
-        match der.and_then(|der| Certificate::parse(der)?.channel_binding()) {
-            Some(hash) => ChannelBinding::tls_server_end_point(hash),
-            None => ChannelBinding::none(),
-        }
-    }
-}
-
-impl AsyncRead for TlsSocket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut task::Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for TlsSocket {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        self.was_used.store(true, Ordering::Relaxed);
+        self.inner.connect(socket).map_err(explain).boxed()
     }
 }

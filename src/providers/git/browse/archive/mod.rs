@@ -8,7 +8,7 @@
 //! So the node does that part. Users pin checksums of the result: a change to its bytes is a breaking change.
 
 mod compress;
-mod tar;
+mod entries;
 mod zip;
 
 use std::{

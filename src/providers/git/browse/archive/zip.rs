@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 
 use super::{
     compress::{Deflated, deflate},
-    tar::{self, Header, Kind},
+    entries::{self, Header, Kind},
 };
 
 /// Sizes and offsets from here on use Zip64. It is below 4 GiB because deflate can expand its input.
@@ -34,7 +34,7 @@ pub(super) fn from_tar(input: impl Read, mut output: impl Write, comment: &str) 
     let mut directory = Vec::new();
     let mut offset = 0;
     let mut count = 0;
-    tar::for_each(input, |header, content| {
+    entries::for_each(input, |header, content| {
         if header.path.len() > usize::from(u16::MAX) || directory.len() > DIRECTORY_BYTES_MAX {
             return Err(io::Error::other("the paths are too many or too long for a zip file"));
         }
