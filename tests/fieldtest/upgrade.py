@@ -4,7 +4,7 @@ import contextlib
 import json
 
 from .client import download
-from .cluster import Cluster, Node
+from .cluster import Cluster
 from .lab import MIB, Failure, Lab
 from .load import Load, WorkingSet
 from .origin import Origin
@@ -36,20 +36,17 @@ def upgrade(lab: Lab, report: Report) -> None:
     download(lab, cluster.sites(archive), old_files, clients=3)
     cluster.until_converged()
 
-    previous_can_deny = can_deny(cluster.nodes[0])
     load = Load(report, "upgrade", cluster, content, pause_seconds=0.25)
     with load.phase("before", STEP_SECONDS):
         pass
     with archive.outage("503"):
         for node in cluster.nodes:
-            # This is between the phases, because nodes of 0.3.0 do not catch up with replicas under cold traffic.
             cluster.until_converged()
             with load.phase(node.name, STEP_SECONDS):
                 node.program = lab.options.program
                 load.restart(node)
                 download(lab, cluster.sites(archive), old_files, clients=3)
-                if can_deny(node) != (previous_can_deny or node is cluster.nodes[-1]):
-                    raise Failure("`deny` must work exactly when all members can enforce it")
+                node.ask("deny", "archive/bad")
     with report.row("upgrade", "without origins"), contextlib.ExitStack() as outages:
         for origin in content.origins:
             outages.enter_context(origin.outage("503"))
@@ -66,11 +63,3 @@ def upgrade(lab: Lab, report: Report) -> None:
             space = json.loads(cluster.nodes[0].get(f"space?prefix={workflow.name}/"))["sources"][0]
             if before.error or space["pinned_bytes"] != space["bytes"]:
                 raise Failure(f"{before.summary}, and {space}")
-
-
-def can_deny(node: Node) -> bool:
-    try:
-        node.ask("deny", "archive/bad")
-    except Failure:
-        return False
-    return True

@@ -27,13 +27,13 @@ int fsync(int file) {
 }"#;
 
 /// Returns the records and the key directories of a node.
-pub(super) fn stored(node: &Serve) -> (Vec<PathBuf>, Vec<PathBuf>) {
+fn stored(node: &Serve) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let list = |folder: PathBuf| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     list(node.data.join("files/held")).flat_map(list).partition(|path| path.extension().is_some())
 }
 
 /// Requests a file whose content is its name.
-pub(super) async fn check(port: u16, number: usize) -> Result<(), String> {
+async fn check(port: u16, number: usize) -> Result<(), String> {
     let response = get(port, &format!("/{number}")).await?;
     let is_right = response.status == 200 && response.text() == number.to_string();
     if is_right { Ok(()) } else { Err(format!("{number}: {} {}", response.status, response.text())) }

@@ -7,7 +7,6 @@ use http::StatusCode;
 use super::{
     drain::{Rotation, clones},
     harness::{Checkout, Cluster, Load, QUICK, Serve, Upstream, eventually, get},
-    store::{check, stored},
 };
 
 /// Has the program at `path` run the node from the next start on; `None` is the one under test.
@@ -88,44 +87,4 @@ async fn an_upgrade_node_by_node_and_the_way_back_fail_no_request_and_lose_no_in
     for key in &keys {
         assert_eq!(upstream.packs(key), 1, "{key}: copies come from peers");
     }
-}
-
-#[tokio::test]
-#[ignore = "it needs the program of a release before 0.3.0: tests/long old-upgrades"]
-async fn files_are_converted_under_load_once_the_last_node_is_upgraded() {
-    const KEYS: usize = 60;
-    let release = std::env::var("DATAD_RELEASE").expect("the path of the last release's program");
-    let upstream = Upstream::start().await;
-    let files = ["--files", &upstream.files_url()];
-    let mut cluster = Cluster::start_with(3, QUICK, &files, |node| run_by(node, Some(&release))).await;
-    let fetch = async |cluster: &Cluster, number: usize| {
-        upstream.put_file(&number.to_string(), number.to_string(), "text/plain");
-        check(cluster.nodes[0].http, number).await.unwrap();
-        cluster.until_held(&number.to_string(), 2).await;
-    };
-    for number in 0..KEYS {
-        fetch(&cluster, number).await;
-    }
-    let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    cluster.nodes[0].add_seeds(&ports[1..]);
-    let rotation = Rotation::of(&cluster);
-    let in_use = rotation.clone();
-    let load = Load::start(2, move |number| {
-        let port = in_use.port(number / 7);
-        async move { check(*port, number % KEYS).await }
-    });
-    // The first node is rolled back once.
-    for (step, (number, path)) in
-        [(0, None), (1, None), (0, Some(&*release)), (2, None), (0, None)].into_iter().enumerate()
-    {
-        assert!(cluster.nodes.iter().all(|node| stored(node).0.is_empty()), "converted before step {step}");
-        change(&mut cluster, &rotation, number, path).await;
-        fetch(&cluster, KEYS + step).await;
-        cluster.until_converged().await;
-        load.until_more(300).await;
-    }
-    eventually("all keys are converted", async || cluster.nodes.iter().all(|node| stored(node).1.is_empty())).await;
-    load.until_more(2 * KEYS).await;
-    load.finish().await;
-    assert!((0..KEYS + 5).all(|number| upstream.reads(&number.to_string()) == 1));
 }

@@ -1,6 +1,7 @@
 # The binaries and clients that the parts of tests/long use. Each function returns quickly if its work is done.
 
-last_release=be81e8b2
+# Version 0.7.0.
+last_release=a3138804
 
 # Sets `program` to what we ship.
 build_program() {
@@ -57,29 +58,16 @@ build_planted_simulator() {
   echo "$source" >"$stamp"
 }
 
-wire_crates() { # wire_crates COMMIT
-  git show "$1:Cargo.lock" | grep -A1 -xE 'name = "(bincode|chitchat|hashring|quinn|quinn-proto|ractor)"'
-}
-
-# Sets `earlier` to the program of a release. `$earlier-actors`, `-caches`, `-accounts` and `-messages` embed its library.
-build_release() { # build_release COMMIT
-  earlier=$PWD/target/datad-gossip-$1
+# Sets `earlier` to the program of the last release. `$earlier-actors`, `-caches`, `-accounts` and `-messages` embed its library.
+build_release() {
+  earlier=$PWD/target/datad-gossip-$last_release
   [ ! -x "$earlier" ] || return 0
-  # Older releases use the manifests of the last one, so that they share its dependencies. That must not hide a change of the protocol.
-  diff <(wire_crates "$1") <(wire_crates "$last_release") || { echo "build $1 with its own lock file, as $earlier" >&2 && return 1; }
   rm -rf target/earlier
   mkdir -p target/earlier
-  git archive "$1" | tar -x --touch -C target/earlier
-  version=$(sed -nE 's/^version = "(.*)"/\1/p' target/earlier/Cargo.toml)
-  git archive "$last_release" benches build.rs examples sim tests Cargo.toml Cargo.lock | tar -x --touch -C target/earlier
+  git archive "$last_release" | tar -x --touch -C target/earlier
+  # The checkout's configuration applies there too, and cargo would pass the flags of both.
   rm -rf target/earlier/.cargo
-  sed -i -E "/^(version|datad-gossip) = /s/version = \"[^\"]*\"/version = \"$version\"/" target/earlier/{,sim/,tests/interleavings/}Cargo.toml
-  local examples=target/earlier/examples
-  printf '//! Empty.\nfn main() {}\n' | tee "$examples"/{counter,cache,message}_node.rs >"$examples/account_node.rs"
-  ! git merge-base --is-ancestor c6b13b1 "$1" || cp tests/fixtures/released/counter_node.rs "$examples"
-  ! git merge-base --is-ancestor 9e206ce9 "$1" || cp tests/fixtures/released/cache_node.rs "$examples"
-  ! git merge-base --is-ancestor b75b71cf "$1" || cp tests/fixtures/released/account_node.rs "$examples"
-  ! git merge-base --is-ancestor be81e8b2 "$1" || cp tests/fixtures/released/message_node.rs "$examples"
+  cp tests/fixtures/released/*_node.rs target/earlier/examples
   local built=$PWD/target/releases
   (cd target/earlier && cargo build --quiet --profile test --all-features --bin datad-gossip --example={counter,cache,account,message}_node --target-dir "$built")
   cp "$built/debug/examples/account_node" "$earlier-accounts"

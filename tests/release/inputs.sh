@@ -3,7 +3,7 @@
 # These run no test of the workspace, so the correction of one does not repeat them.
 without_rust_tests=(program ecosystems rolling gateway artifacts kubernetes pods soak workflows tiers field advisories builds platforms semver
   sqlx installs bugs histories scenarios)
-with_field_test=(upgrade old-upgrades pods soak workflows tiers field)
+with_field_test=(upgrade pods soak workflows tiers field)
 # These run only the shipped program.
 without_simulator=(program ecosystems rolling gateway artifacts kubernetes soak workflows tiers field advisories)
 without_ops=(program ecosystems gateway advisories builds bare-simulator platforms semver installs bugs histories scenarios seeds)

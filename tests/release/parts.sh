@@ -44,7 +44,7 @@ program() {
 
 # The last release and the tests.
 binaries() {
-  build_release "$last_release"
+  build_release
   build_tests
 }
 
@@ -106,37 +106,17 @@ etcd() {
   TEST_COORDINATION=etcd run_tests default -E "binary(process) & test(/^($about)::/) - test(events::a_thousand)"
 }
 
-upgrade_with_mirrors_and_actors() { # upgrade_with_mirrors_and_actors COMMIT
-  build_release "$1"
+# A rolling upgrade from the last release under load: mirrors, repositories, caches and both kinds of actors.
+upgrade() {
+  build_release
   build_program
   install_clients
   tests/field --program "$program" --previous "$earlier" upgrade
-  DATAD_RELEASE=$earlier-actors ignored_tests 'test(an_upgrade_under_load)'
-}
-
-# Under mirror traffic and with actors and caches; and with git, also the way back.
-upgrade_from() { # upgrade_from COMMIT
-  upgrade_with_mirrors_and_actors "$1"
-  DATAD_RELEASE=$earlier-caches ignored_tests 'test(an_upgrade_of_caches)'
   DATAD_RELEASE=$earlier ignored_tests 'test(upgrade::an_upgrade_node_by_node)'
-}
-
-# A rolling upgrade from the last release; with durable actors and their pending messages, also the way back.
-upgrade() {
-  upgrade_from "$last_release"
+  DATAD_RELEASE=$earlier-caches ignored_tests 'test(an_upgrade_of_caches)'
+  DATAD_RELEASE=$earlier-actors ignored_tests 'test(an_upgrade_under_load)'
   DATAD_RELEASE=$earlier-accounts ignored_tests 'test(an_upgrade_of_durable_actors)'
   DATAD_RELEASE=$earlier-messages ignored_tests 'test(an_upgrade_of_pending_messages)'
-}
-
-# Rolling upgrades from 0.5.0, 0.4.0 and 0.3.0; from 0.2.0 and from a1892a8, and back.
-old-upgrades() {
-  upgrade_from b75b71cf
-  upgrade_from 9e206ce9
-  upgrade_with_mirrors_and_actors c6b13b1
-  for release in 7780981 a1892a8; do
-    build_release "$release"
-    DATAD_RELEASE=$earlier ignored_tests 'binary(process) & test(upgrade::)'
-  done
 }
 
 # `cargo install` from the packaged crates with all features and from a git URL, and the README's first steps with both. They are

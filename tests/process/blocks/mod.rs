@@ -9,7 +9,6 @@ mod mirrors;
 mod observer;
 mod origin;
 mod prefetch;
-mod upgrade;
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -28,7 +27,6 @@ use super::{
 /// The block size of these tests. Files are split from four blocks on.
 const MIB: usize = 1 << 20;
 
-/// Uses variables, which earlier releases ignore.
 fn use_small_blocks(node: &mut Serve) {
     // Stubs are then served before they are durable, as on a slow disk.
     node.with_variable("DATAD_FILES_COMMIT_WAIT", "0s");
