@@ -175,25 +175,35 @@ async fn a_rolling_restart_under_load_fails_no_call_and_loses_no_count() {
 
 #[tokio::test]
 #[ignore = "it needs a program that is built with a release: tests/long upgrade"]
-async fn an_upgrade_under_load_fails_no_call_and_loses_no_count() {
-    let (site, mut nodes) =
-        Site::three_of(std::env::var_os("DATAD_RELEASE").unwrap().into(), "processes::upgraded_node").await;
-    restart_under_load(&Site { program: std::env::current_exe().unwrap(), ..site }, &mut nodes, true).await;
+async fn an_upgrade_under_load_and_its_rollback_fail_no_call_and_lose_no_count() {
+    let release = PathBuf::from(std::env::var_os("DATAD_RELEASE").unwrap());
+    let (mut site, mut nodes) = Site::three_of(release.clone(), "processes::upgraded_node").await;
+    for program in [std::env::current_exe().unwrap(), release] {
+        site.program = program;
+        restart_under_load(&site, &mut nodes, true).await;
+    }
 }
 
 #[tokio::test]
 #[ignore = "it needs a program that is built with a release: tests/long upgrade"]
-async fn an_upgrade_of_caches_keeps_their_values_and_invalidations() {
-    let release = std::env::var_os("DATAD_RELEASE").unwrap().into();
-    let (site, mut nodes) = Site::three_of(release, "processes::upgraded_cache_node").await;
-    let site = Site { program: std::env::current_exe().unwrap(), ..site };
+async fn an_upgrade_of_caches_and_its_rollback_keep_their_values_and_invalidations() {
+    let release = PathBuf::from(std::env::var_os("DATAD_RELEASE").unwrap());
+    let (mut site, mut nodes) = Site::three_of(release.clone(), "processes::upgraded_cache_node").await;
     let rows = site.folder.path().join("rows");
-    let away = site.folder.path().join("away");
     std::fs::create_dir(&rows).unwrap();
     for name in (0..cache_node::ROWS).map(|number| number.to_string()) {
         std::fs::write(rows.join(&name), &name).unwrap();
     }
-    for node in &mut nodes {
+    for program in [std::env::current_exe().unwrap(), release] {
+        site.program = program;
+        restart_caches_under_load(&site, &mut nodes).await;
+    }
+}
+
+async fn restart_caches_under_load(site: &Site, nodes: &mut [Process; 3]) {
+    let rows = site.folder.path().join("rows");
+    let away = site.folder.path().join("away");
+    for node in &mut *nodes {
         node.ask("read").await;
         node.ask("load").await;
     }
@@ -201,10 +211,10 @@ async fn an_upgrade_of_caches_keeps_their_values_and_invalidations() {
         nodes[number].ask("finish").await;
         nodes[number].stop().await;
         nodes[number] = site.start(&format!("n{number}"), &nodes[(number + 1) % 3].address).await;
-        for node in &mut nodes {
+        for node in &mut *nodes {
             node.ask("members 3").await;
         }
-        // Without the database, the upgraded node has to get every value from the others.
+        // Without the database, the restarted node has to get every value from the others.
         std::fs::rename(&rows, &away).unwrap();
         nodes[number].ask("read").await;
         std::fs::rename(&away, &rows).unwrap();
@@ -213,12 +223,12 @@ async fn an_upgrade_of_caches_keeps_their_values_and_invalidations() {
             let value = format!("step {number}, written at {writer}");
             std::fs::write(rows.join("changing"), &value).unwrap();
             nodes[writer].ask("invalidate changing").await;
-            for node in &mut nodes {
+            for node in &mut *nodes {
                 assert_eq!(node.ask("get changing").await, value);
             }
         }
     }
-    for node in &mut nodes {
+    for node in &mut *nodes {
         node.ask("finish").await;
     }
 }

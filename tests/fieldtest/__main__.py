@@ -49,7 +49,7 @@ PARTS: dict[str, tuple[Callable[[Lab, Report], None], str]] = {
     "pods": (pods.pods, "a Deployment of examples/pod, from the folder of --program, built with etcd; needs root"),
     "soak": (soak.soak, "ten minutes with a full cache, a crash, a rolling restart, an outage and a drain"),
     "busy": (busy.busy, "five minutes of traffic beside 40 busy processes"),
-    "upgrade": (upgrade.upgrade, "an upgrade from --previous, node by node, under traffic"),
+    "upgrade": (upgrade.upgrade, "an upgrade from --previous and its rollback, node by node, under traffic"),
 }
 DEFAULT_PARTS = [name for name in PARTS if name not in ("short", "pods", "upgrade")]
 

@@ -1,7 +1,8 @@
-"""A cluster of the previous release is upgraded node by node under traffic, and then serves its data without origins."""
+"""A cluster of the previous release is upgraded node by node under traffic, serves its data without origins, and is rolled back."""
 
 import contextlib
 import json
+from pathlib import Path
 
 from .client import download
 from .cluster import Cluster
@@ -39,14 +40,18 @@ def upgrade(lab: Lab, report: Report) -> None:
     load = Load(report, "upgrade", cluster, content, pause_seconds=0.25)
     with load.phase("before", STEP_SECONDS):
         pass
-    with archive.outage("503"):
-        for node in cluster.nodes:
-            cluster.until_converged()
-            with load.phase(node.name, STEP_SECONDS):
-                node.program = lab.options.program
-                load.restart(node)
-                download(lab, cluster.sites(archive), old_files, clients=3)
-                node.ask("deny", "archive/bad")
+
+    def restart_all(program: Path, situation: str) -> None:
+        with archive.outage("503"):
+            for node in cluster.nodes:
+                cluster.until_converged()
+                with load.phase(f"{node.name}, {situation}", STEP_SECONDS):
+                    node.program = program
+                    load.restart(node)
+                    download(lab, cluster.sites(archive), old_files, clients=3)
+                    node.ask("deny", "archive/bad")
+
+    restart_all(lab.options.program, "upgraded")
     with report.row("upgrade", "without origins"), contextlib.ExitStack() as outages:
         for origin in content.origins:
             outages.enter_context(origin.outage("503"))
@@ -63,3 +68,4 @@ def upgrade(lab: Lab, report: Report) -> None:
             space = json.loads(cluster.nodes[0].get(f"space?prefix={workflow.name}/"))["sources"][0]
             if before.error or space["pinned_bytes"] != space["bytes"]:
                 raise Failure(f"{before.summary}, and {space}")
+    restart_all(lab.options.previous, "rolled back")
