@@ -65,8 +65,6 @@ mod observing;
 mod postgres;
 mod processes;
 mod provider_suite;
-#[cfg(all(feature = "metrics", feature = "sqlite"))]
-mod released_examples;
 mod service;
 mod sqlite;
 #[cfg(all(feature = "postgres", feature = "sqlite"))]

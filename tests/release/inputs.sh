@@ -1,12 +1,12 @@
 # What the result of each part of tests/long depends on. A file counts unless it is known that the part does not read it.
 
 # These run no test of the workspace, so the correction of one does not repeat them.
-without_rust_tests=(program ecosystems rolling gateway artifacts kubernetes pods soak workflows tiers field advisories builds platforms semver
+without_rust_tests=(program ecosystems rolling gateway artifacts kubernetes pods soak workflows tiers field advisories builds platforms manual
   sqlx installs bugs histories scenarios)
 with_field_test=(upgrade pods soak workflows tiers field)
 # These run only the shipped program.
 without_simulator=(program ecosystems rolling gateway artifacts kubernetes soak workflows tiers field advisories)
-without_ops=(program ecosystems gateway advisories builds bare-simulator platforms semver installs bugs histories scenarios seeds)
+without_ops=(program ecosystems gateway advisories builds bare-simulator platforms manual installs bugs histories scenarios seeds)
 
 is_among() { [[ " ${*:2} " == *" $1 "* ]]; } # is_among PART PART...
 
@@ -24,12 +24,12 @@ list_unread() { # list_unread PART
   ! is_among "$1" pods soak workflows tiers field || echo ops/{package,release}
   is_among "$1" artifacts kubernetes || echo ops/chart tests/release/containers.sh
   # Each of these is the script of one part.
-  for script in artifacts ecosystems kubernetes platforms rolling; do
+  for script in artifacts ecosystems kubernetes manual platforms rolling; do
     [ "$1" = "$script" ] || echo "tests/release/$script"
   done
   [ "$1" = platforms ] || echo tests/release/platforms-rustc
   [ "$1" = installs ] || echo tests/release/install
-  [ "$1" = semver ] || echo tests/semver
+  [ "$1" = manual ] || echo tests/release/upgrade-steps.toml
   [ "$1" = bugs ] || echo sim/bugs
 }
 
@@ -43,7 +43,8 @@ list_pages() { # list_pages PART PATHSPEC...
   ! grep -qE 'docs/[^ "]*[{$*][^ "]*\.md' <<<"$code" || echo docs
   # Test repositories have a README too, so the line must also name the checkout.
   grep -E 'checkout|MANIFEST_DIR|REPOSITORY|ROOT|\.\./' <<<"$code" | grep -oE '(README|CHANGELOG)\.md' || true
-  if is_among "$1" builds semver; then
+  [ "$1" != manual ] || echo CHANGELOG.md
+  if [ "$1" = builds ]; then
     git grep -hoE 'docs/[a-z-]+\.md"\)' -- src | tr -d '")'
     echo sim/GUIDE.md
   fi

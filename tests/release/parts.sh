@@ -94,9 +94,12 @@ platforms() {
   tests/release/platforms
 }
 
-# The public API, compared with the last release.
-semver() {
-  tests/semver/run
+# The code in the last release's manual and examples compiles, after the changelog's upgrade steps.
+manual() {
+  need protoc protobuf-compiler
+  [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
+  install_missing
+  tests/release/manual "$last_release"
 }
 
 # The tests of processes about data, again where etcd coordinates.
@@ -106,7 +109,7 @@ etcd() {
   TEST_COORDINATION=etcd run_tests default -E "binary(process) & test(/^($about)::/) - test(events::a_thousand)"
 }
 
-# A rolling upgrade from the last release under load: mirrors, repositories, caches and both kinds of actors.
+# A rolling upgrade from the last release and its rollback, under load: mirrors, repositories, caches and both kinds of actors.
 upgrade() {
   build_release
   build_program
