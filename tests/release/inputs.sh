@@ -15,7 +15,7 @@ list_unread() { # list_unread PART
   # `identify_inputs` takes the code of this part from parts.sh.
   echo tests/long tests/release/{inputs,parts}.sh
   # Only tests/run runs these.
-  echo tests/{quick,run,tidy} tests/process/{service,walkthrough}.rs
+  echo tests/{quick,run,tidy} tests/tools/{lint-scripts,unlinted.txt} tests/process/{service,walkthrough}.rs
   is_among "$1" builds installs || echo benches
   is_among "$1" "${with_field_test[@]}" || echo tests/field tests/fieldtest
   ! is_among "$1" "${without_rust_tests[@]}" || echo .config tests/{cli,cluster,embed,process}/'*.rs'
