@@ -18,7 +18,8 @@ use std::{
 };
 
 use datad_gossip::{
-    Client, ClusterKey, Condition, Credentials, HoldingState, Node,
+    Client, ClusterKey, Credentials, Node,
+    admin::{Condition, HoldingState},
     config::{NodeConfig, Profile},
     key::{Key, NodeName},
     provider::DataVersion,

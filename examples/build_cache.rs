@@ -76,8 +76,8 @@ pub(crate) async fn start(
     let config = NodeConfig {
         listen: "127.0.0.1:0".parse()?,
         seeds,
-        request_patience: BUILD_TIMEOUT,
-        stalled_fetch_patience: BUILD_TIMEOUT,
+        request_timeout: BUILD_TIMEOUT,
+        fetch_stall_timeout: BUILD_TIMEOUT,
         update_timeout: BUILD_TIMEOUT,
         profile: Profile::local(),
         ..NodeConfig::default()

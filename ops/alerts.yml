@@ -31,8 +31,8 @@ groups:
           action: "Check the network and power of the failed nodes. `datad-gossip status` shows how long the pause lasts."
 
       - alert: DatadUnderReplicated
-        # A full cache and a pin that the origin lacks do not count. Older releases have only the second metric.
-        expr: max by (job) (datad_awaiting_repair or datad_under_replicated) > 0
+        # A full cache and a pin that the origin lacks do not count.
+        expr: max by (job) (datad_awaiting_repair) > 0
         for: 15m
         labels: { severity: warning }
         annotations:

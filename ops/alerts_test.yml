@@ -20,8 +20,8 @@ tests:
       - { expr: 'ALERTS{alertname="DatadRepairsPaused"}', eval_time: 15m }
   - interval: 1m
     input_series:
-      - { series: 'datad_under_replicated{job="datad",instance="a"}', values: '0 7x30 0x10' }
-      - { series: 'datad_under_replicated{job="datad",instance="b"}', values: '0 7x30 0x10' }
+      - { series: 'datad_awaiting_repair{job="datad",instance="a"}', values: '0 7x30 0x10' }
+      - { series: 'datad_awaiting_repair{job="datad",instance="b"}', values: '0 7x30 0x10' }
     promql_expr_test:
       - expr: count(ALERTS{alertname="DatadUnderReplicated", alertstate="firing"})
         eval_time: 20m

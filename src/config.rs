@@ -6,6 +6,7 @@
 mod changeable;
 mod policy;
 mod profile;
+pub(crate) mod saved;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -18,9 +19,6 @@ pub use self::{
     profile::{Profile, ProfileName},
 };
 use crate::key::{NodeName, Zone};
-
-/// The former name of [`OriginLimit`].
-pub type UpstreamLimit = OriginLimit;
 
 /// The maximum number of replicas of a key. Preference lists are precomputed to about this depth.
 pub const REPLICAS_MAX: usize = 8;
@@ -95,41 +93,36 @@ pub struct NodeConfig {
     /// take a day.
     #[serde(with = "humantime_serde")]
     pub update_timeout: Duration,
-    /// The request timeout (`--request-timeout`): how long a request waits for a fetch before it gets 504. Default 60
+    /// How long a request waits for a fetch before it gets 504. Default 60
     /// s. The fetch continues while it has waiters or makes progress.
     #[serde(with = "humantime_serde")]
-    #[doc(alias = "request_timeout")]
-    pub request_patience: Duration,
-    /// The fetch stall timeout (`--fetch-stall-timeout`): how long a fetch without waiters may stall before it is
+    pub request_timeout: Duration,
+    /// How long a fetch without waiters may stall before it is
     /// cancelled. Default 30 s; it should exceed a slow origin's response time. Pins, repairs, refreshes and explicit
     /// updates use `update_timeout` instead.
     #[serde(with = "humantime_serde")]
-    #[doc(alias = "fetch_stall_timeout")]
-    pub stalled_fetch_patience: Duration,
-    /// How long a request waits for the origin to confirm that a copy is current. Default 3 s. After that, the copy counts as
-    /// stale. This does not limit the update that follows if the origin reports a change.
+    pub fetch_stall_timeout: Duration,
+    /// How long a request waits for the origin to confirm that a copy is current. After that, the copy counts as stale. This
+    /// does not limit the update that follows if the origin reports a change.
     ///
-    /// With the default value, requests for repositories, files and mirrors wait until the origin has responded or failed. Any other
-    /// value applies to them too, as does [`NodeBuilder::validation_timeout`](crate::NodeBuilder::validation_timeout).
+    /// By default, requests for repositories, files and mirrors wait until the origin has responded or failed, and others for 3 s.
     #[serde(with = "humantime_serde")]
-    pub validation_timeout: Duration,
-    /// How long "not found" and "forbidden" results are cached. Default 30 s; 0 disables the cache. Updates, pins and
-    /// webhooks bypass it.
+    pub validation_timeout: Option<Duration>,
+    /// How long "not found" and "forbidden" results are cached; 0 disables the cache. Updates, pins and webhooks bypass it.
     ///
-    /// With the default value, a missing git repository or commit is checked again at most once a second, unless the repository has
-    /// a maximum age. Any other value turns that off, as does [`NodeBuilder::not_found_ttl`](crate::NodeBuilder::not_found_ttl).
+    /// By default they are cached for 30 s, but a missing git repository or commit is checked again at most once a second, unless the
+    /// repository has a maximum age.
     #[serde(with = "humantime_serde")]
-    pub not_found_ttl: Duration,
+    pub not_found_ttl: Option<Duration>,
     /// How long a member must be dead before its keys are replicated elsewhere. Default 60 s, so that a restart moves
     /// nothing. Each node adds up to 25 % of jitter.
     #[serde(with = "humantime_serde")]
     pub repair_delay: Duration,
-    /// The dead member TTL (`--dead-member-ttl`): how long a dead member and its claims stay listed. 1 s to a year,
+    /// How long a dead member and its claims stay listed. 1 s to a year,
     /// default a week. It stays longer while only dead members hold one of its keys. Choose more than the usual
     /// downtime: a member that returns later may bring back forgotten keys. It has no effect with etcd.
     #[serde(with = "humantime_serde")]
-    #[doc(alias = "dead_member_ttl")]
-    pub dead_kept: Duration,
+    pub dead_member_ttl: Duration,
     /// Repairs pause if more than this share of the members is lost within `mass_failure_pause`: 0.0 to 1.0, default
     /// 0.5; 1.0 disables the pause. If 6 of 10 machines vanish together, a network failure is the likely cause.
     /// The loss of a whole zone pauses repairs too, however small the zone is.
@@ -153,10 +146,9 @@ pub struct NodeConfig {
     pub scrub_interval: Duration,
     /// The read rate limit for scrubbing, in bytes per second. Default 50,000,000; 0 is unlimited.
     pub scrub_bytes_per_second: u64,
-    /// Origin limits (`--origin-limits`) of this node, by key prefix. The longest matching prefix wins; end a host name
+    /// Origin limits of this node, by key prefix. The longest matching prefix wins; end a host name
     /// with a slash. Default: none, so only the lanes limit requests.
-    #[doc(alias = "origin_limits")]
-    pub upstreams: BTreeMap<String, OriginLimit>,
+    pub origin_limits: BTreeMap<String, OriginLimit>,
     /// How often a node checks the placement of all keys. Default 5 min. Changes are handled immediately, so this only
     /// catches missed ones.
     #[serde(with = "humantime_serde")]
@@ -218,19 +210,19 @@ impl Default for NodeConfig {
             repair_bytes_per_second: 0,
             update_queue: 10_000,
             update_timeout: Duration::from_secs(600),
-            request_patience: Duration::from_secs(60),
-            stalled_fetch_patience: Duration::from_secs(30),
-            validation_timeout: Duration::from_secs(3),
-            not_found_ttl: Duration::from_secs(30),
+            request_timeout: Duration::from_secs(60),
+            fetch_stall_timeout: Duration::from_secs(30),
+            validation_timeout: None,
+            not_found_ttl: None,
             repair_delay: Duration::from_secs(60),
-            dead_kept: Duration::from_secs(7 * 24 * 3600),
+            dead_member_ttl: Duration::from_secs(7 * 24 * 3600),
             mass_failure_share: 0.5,
             mass_failure_pause: Duration::from_secs(1800),
             refresh: BTreeMap::new(),
             drop_deleted: Duration::ZERO,
             scrub_interval: Duration::from_secs(30 * 24 * 3600),
             scrub_bytes_per_second: 50_000_000,
-            upstreams: BTreeMap::new(),
+            origin_limits: BTreeMap::new(),
             balance_interval: Duration::from_secs(300),
             trim_delay: Duration::from_secs(60),
             drain_timeout: Duration::from_secs(10),
@@ -276,9 +268,21 @@ pub struct ConfigError {
 }
 
 impl NodeConfig {
+    /// Returns [`validation_timeout`](Self::validation_timeout), or 3 s.
+    #[must_use]
+    pub fn validation_timeout_or_default(&self) -> Duration {
+        self.validation_timeout.unwrap_or(Duration::from_secs(3))
+    }
+
+    /// Returns [`not_found_ttl`](Self::not_found_ttl), or 30 s.
+    #[must_use]
+    pub fn not_found_ttl_or_default(&self) -> Duration {
+        self.not_found_ttl.unwrap_or(Duration::from_secs(30))
+    }
+
     /// Returns how long a request waits for a validation. It needs time to get the stale copy afterwards.
     pub(crate) fn validation_wait(&self) -> Duration {
-        self.validation_timeout.min(self.request_patience / 3)
+        self.validation_timeout_or_default().min(self.request_timeout / 3)
     }
 
     /// Checks every field against its range.
@@ -300,9 +304,9 @@ impl NodeConfig {
                 "0, or an interval with `min` <= `interval` <= `max` <= `idle` <= 1 year, and a jitter of 0 to 1";
             within(policy.is_valid(), "refresh", format!("{policy:?} for {prefix:?}"), range)?;
         }
-        for (prefix, limit) in &self.upstreams {
+        for (prefix, limit) in &self.origin_limits {
             let range = "a concurrency of 1 or more, and 0.001 to 1,000 per second";
-            within(limit.is_valid(), "upstreams", format!("{limit:?} for {prefix:?}"), range)?;
+            within(limit.is_valid(), "origin_limits", format!("{limit:?} for {prefix:?}"), range)?;
         }
         within(self.weight <= 1_000, "weight", self.weight.to_string(), "0 to 1,000")?;
         within((1..=1024).contains(&self.updaters), "updaters", self.updaters.to_string(), "1 to 1,024")?;
@@ -320,20 +324,20 @@ impl NodeConfig {
         within(self.hot_replicas < REPLICAS_MAX, "hot_replicas", self.hot_replicas.to_string(), "0 to 7")?;
         within((1..=8).contains(&self.attempts), "attempts", self.attempts.to_string(), "1 to 8")?;
         positive("update_timeout", self.update_timeout)?;
-        positive("request_patience", self.request_patience)?;
-        positive("validation_timeout", self.validation_timeout)?;
+        positive("request_timeout", self.request_timeout)?;
+        positive("validation_timeout", self.validation_timeout_or_default())?;
         positive("balance_interval", self.balance_interval)?;
-        let kept = self.dead_kept;
-        within(kept >= Duration::from_secs(1), "dead_kept", format!("{kept:?}"), "1 s to a year")?;
+        let kept = self.dead_member_ttl;
+        within(kept >= Duration::from_secs(1), "dead_member_ttl", format!("{kept:?}"), "1 s to a year")?;
         // Larger durations could overflow when added to the clock.
         for (field, value) in [
             ("update_timeout", self.update_timeout),
-            ("request_patience", self.request_patience),
-            ("stalled_fetch_patience", self.stalled_fetch_patience),
-            ("validation_timeout", self.validation_timeout),
-            ("not_found_ttl", self.not_found_ttl),
+            ("request_timeout", self.request_timeout),
+            ("fetch_stall_timeout", self.fetch_stall_timeout),
+            ("validation_timeout", self.validation_timeout_or_default()),
+            ("not_found_ttl", self.not_found_ttl_or_default()),
             ("repair_delay", self.repair_delay),
-            ("dead_kept", self.dead_kept),
+            ("dead_member_ttl", self.dead_member_ttl),
             ("mass_failure_pause", self.mass_failure_pause),
             ("drop_deleted", self.drop_deleted),
             ("scrub_interval", self.scrub_interval),
@@ -403,7 +407,7 @@ mod tests {
             "" = { interval = "1h" }
             "github.com/" = { interval = "10m", min = "1m", max = "1d", jitter = 0.2 }
             "github.com/old/" = { interval = "0s" }
-            [upstreams]
+            [origin_limits]
             "github.com/" = { concurrency = 4, per_second = 0.5 }
         "#;
         let config: NodeConfig = toml::from_str(text).unwrap();
@@ -419,8 +423,8 @@ mod tests {
             r#"refresh = { "" = { interval = "1m", min = "0s" } }"#,
             r#"refresh = { "" = { interval = "1m", jitter = 1.5 } }"#,
             r#"refresh = { "" = { interval = "500years" } }"#,
-            r#"upstreams = { "" = { concurrency = 0 } }"#,
-            r#"upstreams = { "" = { per_second = 0.0 } }"#,
+            r#"origin_limits = { "" = { concurrency = 0 } }"#,
+            r#"origin_limits = { "" = { per_second = 0.0 } }"#,
         ] {
             assert!(toml::from_str::<NodeConfig>(wrong).unwrap().check().is_err(), "{wrong}");
         }

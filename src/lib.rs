@@ -261,49 +261,14 @@ pub use datad_gossip_macros::{actor, durable};
 pub use net::identity::{ClusterKey, Credentials, IdentityError};
 pub use node::{EnvError, LazyClient, Node, NodeBuilder};
 pub use operations::events::EventItem;
+#[cfg(feature = "metrics")]
+#[doc(no_inline)]
+pub use prometheus_client;
 #[doc(no_inline)]
 pub use ractor;
 pub use route_error::{Attempt, AttemptError, RouteError};
 pub use util::trace::TRACES;
 pub use wiring::{AdvertiseError, StartError, StopReason};
-
-// Their former paths.
-#[doc(hidden)]
-pub use admin::*;
-
-// Former names. Unlike a type alias, a re-export also works in `use Watched::*`.
-#[doc(hidden)]
-pub use self::{EventItem as Heard, KeyEntry as Listed, WatchEvent as Watched};
-
-/// The former name of [`NodeReport`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `NodeReport`")]
-pub type Insight = NodeReport;
-
-/// The former name of [`PlannedAction`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PlannedAction`")]
-pub type Intention = PlannedAction;
-
-/// The former name of [`PendingMember`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PendingMember`")]
-pub type Lacking = PendingMember;
-
-/// The former name of [`RingStep`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RingStep`")]
-pub type Place = RingStep;
-
-/// The former name of [`IntentAck`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `IntentAck`")]
-pub type Recorded = IntentAck;
-
-/// The former name of [`Unanswered`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Unanswered`")]
-pub type Silent = Unanswered;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -20,7 +20,7 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, TransportConfig, crypto};
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use self::resources::Resources;
-pub use crate::fs::{About, About as Metadata, FileSystem, Listed, Listed as DirEntry, OpenAs, OpenFile, Space, Work};
+pub use crate::fs::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
 use crate::{fs::Durable, key::NodeName, limits::Limits};
 
 /// The requested socket buffer size, enough for a full send window. The kernel may grant less (`net.core.rmem_max`).
@@ -91,12 +91,7 @@ pub trait World: Send + Sync + fmt::Debug + 'static {
         env!("CARGO_PKG_VERSION")
     }
 
-    /// Returns whether to speak only the oldest supported protocol revision. For testing rolling upgrades.
-    fn is_behind(&self) -> bool {
-        false
-    }
-
-    /// Returns whether to use only the protocol and the capabilities of the previous release. For testing rolling upgrades.
+    /// Returns whether to use only the protocol and the capabilities of release 0.7.0. For simulating rolling upgrades.
     fn is_previous_release(&self) -> bool {
         false
     }

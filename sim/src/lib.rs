@@ -90,18 +90,3 @@ pub use run::Outcome;
 pub use run::{Options, run, warm_up};
 #[doc(inline)]
 pub use script::{Script, ScriptError, draw::Faults};
-
-/// Former paths of items in [`crate::invariants`].
-#[doc(hidden)]
-pub mod checks {
-    pub use crate::{
-        invariants::*,
-        model::{Class, Violation},
-    };
-}
-
-/// Former paths of items in [`crate::custom`].
-#[doc(hidden)]
-pub mod own {
-    pub use crate::custom::Simulation;
-}

@@ -29,7 +29,7 @@ use crate::{
         membership::{AdvertisedState, LedgerDigest, View},
         registry::{
             ClaimState, Copied, Delta, Freshness, HolderState, Incarnation, IndexChange, IndexWriter, LedgerOptions,
-            LedgerWriter, Position, Replica, Replicas, Sender, Versions,
+            LedgerWriter, Position, Replica, Replicas, Versions,
             follow::{Arrival, Company, Following, Steps, relays, to_follow},
         },
     },
@@ -159,15 +159,15 @@ impl State {
     async fn asked_of_ledgers(&mut self, request: ledgers::Request, myself: &ActorRef<Message>) {
         match request {
             ledgers::Request::MarksSeen(marks) => self.marks_seen(marks, myself).await,
-            ledgers::Request::Received { node, delta, sender, reply } => {
-                let _ = reply.send(self.received(&node, *delta, sender));
+            ledgers::Request::Received { node, delta, reply } => {
+                let _ = reply.send(self.received(&node, *delta));
                 yield_now().await;
             }
             ledgers::Request::DeltaSince { node, position, reply } => {
                 self.delta_since(node, &position, reply);
                 yield_now().await;
             }
-            ledgers::Request::PositionOf { node, sender, reply } => drop(reply.send(self.position_of(&node, sender))),
+            ledgers::Request::PositionOf { node, reply } => drop(reply.send(self.position_of(&node))),
             ledgers::Request::PresumptionOf { node, reply } => {
                 let _ = reply.send(self.replicas.get(&node).and_then(Replica::presumption));
             }
@@ -369,7 +369,7 @@ impl State {
     }
 
     /// Applies a delta of the ledger of `node`. Returns whether it continues the replica.
-    fn received(&mut self, node: &NodeName, mut delta: Delta, sender: Sender) -> bool {
+    fn received(&mut self, node: &NodeName, mut delta: Delta) -> bool {
         let view = self.parts.lookup.view.load();
         if view.member(node).is_none() && !view.reported_dead().contains(node) {
             // The member was forgotten while this delta was in flight.
@@ -378,7 +378,7 @@ impl State {
         for change in &mut delta.changes {
             change.key = self.index.interned(change.key.clone());
         }
-        let applied = self.replicas.apply(&view, node, delta, sender);
+        let applied = self.replicas.apply(&view, node, delta);
         let fits = applied.is_ok();
         match applied {
             Ok(changes) if !changes.is_empty() => self.index_changes(node, changes),
@@ -407,8 +407,8 @@ impl State {
             reply.send(ledger.and_then(|ledger| ledger.delta_since(position, self.parts.context.limits.delta_changes)));
     }
 
-    fn position_of(&self, node: &NodeName, sender: Sender) -> Position {
-        self.replicas.get(node).map(|replica| replica.position_for(sender)).unwrap_or_default()
+    fn position_of(&self, node: &NodeName) -> Position {
+        self.replicas.get(node).map(|replica| replica.ledger().position()).unwrap_or_default()
     }
 
     fn is_caught_up(&self) -> bool {

@@ -461,9 +461,9 @@ pub struct History {
     pub unanswered: Vec<NodeName>,
 }
 
-impl From<crate::History> for History {
-    fn from(history: crate::History) -> Self {
-        let crate::History { events, unanswered } = history;
+impl From<crate::admin::History> for History {
+    fn from(history: crate::admin::History) -> Self {
+        let crate::admin::History { events, unanswered } = history;
         Self { events, unanswered }
     }
 }
@@ -483,9 +483,9 @@ pub struct Listed {
     pub bytes: Option<u64>,
 }
 
-impl From<crate::KeyEntry> for Listed {
-    fn from(listed: crate::KeyEntry) -> Self {
-        let crate::KeyEntry { key, holders, reason, bytes } = listed;
+impl From<crate::admin::KeyEntry> for Listed {
+    fn from(listed: crate::admin::KeyEntry) -> Self {
+        let crate::admin::KeyEntry { key, holders, reason, bytes } = listed;
         Self { key, holders: documents(holders), reason, bytes }
     }
 }

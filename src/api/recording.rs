@@ -43,6 +43,7 @@ pub enum Recorded {
         /// The number of keys at the start. They have the lowest numbers.
         keys: usize,
         /// A node's settings, without host names and keys.
+        #[serde(deserialize_with = "crate::config::saved::saved_config")]
         settings: Box<NodeConfig>,
     },
     /// A node responded to a client.

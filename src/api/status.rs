@@ -13,7 +13,6 @@ use crate::{
         updater::LaneStatus,
     },
     key::{Key, NodeName},
-    net::wire::compat,
     operations::drain,
     provider::Capacity,
 };
@@ -141,10 +140,10 @@ pub struct Status {
 }
 
 impl Status {
-    /// Returns the cause of one of its messages, also if the node is too old to report it.
+    /// Returns the cause of one of its messages.
     #[must_use]
     pub fn cause_of(&self, message: &str) -> Obstacle {
-        self.causes.get(message).copied().unwrap_or_else(|| compat::obstacle(message))
+        self.causes.get(message).copied().unwrap_or(Obstacle::Other)
     }
 }
 

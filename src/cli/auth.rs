@@ -60,15 +60,15 @@ pub(crate) struct AuthOptions {
     #[arg(long, env = "DATAD_JWT_ISSUER", value_name = "ISSUER")]
     pub(crate) jwt_issuer: Option<String>,
     /// With --auth origin: how long the origin's decision is cached [default: 1m]
-    #[arg(long = "auth-cache-ttl", alias = "auth-kept", env = "DATAD_AUTH_CACHE_TTL")]
+    #[arg(long, env = "DATAD_AUTH_CACHE_TTL")]
     #[arg(value_name = "TIME", value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
-    pub(crate) auth_kept: Option<Duration>,
+    pub(crate) auth_cache_ttl: Option<Duration>,
     /// With --auth origin: how long a client keeps its access while the origin is unavailable [default: 1h]
-    #[arg(long = "auth-stale-ttl", alias = "auth-offline", env = "DATAD_AUTH_STALE_TTL")]
+    #[arg(long, env = "DATAD_AUTH_STALE_TTL")]
     #[arg(value_name = "TIME", value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
-    pub(crate) auth_offline: Option<Duration>,
+    pub(crate) auth_stale_ttl: Option<Duration>,
 }
 
 impl AuthOptions {
@@ -85,10 +85,12 @@ impl AuthOptions {
         if self.auth == Some(Auth::Tokens) && self.rules.is_none() {
             return wrong("--auth tokens needs --rules, a file with lines such as `alice read github.com/our-org/*`");
         }
-        let files = RightsFiles { rules: self.rules.clone(), tokens: self.tokens.clone() };
-        let jwt = self.jwt().map_err(Failure::Usage)?;
+        let mut files = RightsFiles::default();
+        files.rules.clone_from(&self.rules);
+        files.tokens.clone_from(&self.tokens);
+        files.jwt = self.jwt().map_err(Failure::Usage)?;
         let spelling = KeySpelling::of(provider);
-        let rights = Rights::read_normalized(files, jwt, move |pattern| spelling.normalize(pattern));
+        let rights = Rights::read_normalized(files, move |pattern| spelling.normalize(pattern));
         rights.map(Some).map_err(|error| Failure::Usage(error.to_string()))
     }
 
@@ -122,7 +124,7 @@ impl AuthOptions {
     /// Returns the settings of `--auth origin`, if it is enabled.
     pub(crate) fn origin_rights(&self, provider: &ProviderOptions) -> Result<Option<OriginRights>, Failure> {
         if self.auth != Some(Auth::Origin) {
-            let are_given = self.auth_kept.is_some() || self.auth_offline.is_some();
+            let are_given = self.auth_cache_ttl.is_some() || self.auth_stale_ttl.is_some();
             let wrong = || Err(Failure::Usage("--auth-cache-ttl and --auth-stale-ttl need --auth origin".into()));
             return if are_given { wrong() } else { Ok(None) };
         }
@@ -140,8 +142,8 @@ impl AuthOptions {
             ));
         }
         Ok(Some(OriginRights {
-            kept: self.auth_kept.unwrap_or(KEPT),
-            kept_offline: self.auth_offline.unwrap_or(KEPT_OFFLINE),
+            kept: self.auth_cache_ttl.unwrap_or(KEPT),
+            kept_offline: self.auth_stale_ttl.unwrap_or(KEPT_OFFLINE),
         }))
     }
 
@@ -199,8 +201,8 @@ mod tests {
         let times = |kept, offline| {
             let options = AuthOptions {
                 auth: Some(Auth::Origin),
-                auth_kept: kept,
-                auth_offline: offline,
+                auth_cache_ttl: kept,
+                auth_stale_ttl: offline,
                 ..AuthOptions::default()
             };
             let Ok(Some(rights)) = options.origin_rights(&provider) else { panic!("these options are valid") };

@@ -13,9 +13,10 @@ use super::{
     endpoint::Endpoint,
     failure::Failure,
     output,
-    stream::{Message, Messages},
+    stream::{self, Message},
     target::Target,
 };
+use futures::StreamExt;
 
 /// Delay before reconnecting a broken stream.
 pub(super) const RECONNECT_DELAY: Duration = Duration::from_secs(2);

@@ -3,11 +3,7 @@
 use std::{fmt, num::NonZeroUsize, str::FromStr, time::Duration};
 
 use clap::{Args, ValueEnum};
-use datad_gossip::{
-    provider::StalePolicy,
-    providers::{Git, GitError},
-    syntax::parse_duration,
-};
+use datad_gossip::{provider::StalePolicy, providers::GitConfig, syntax::parse_duration};
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,21 +44,12 @@ enum Stale {
 }
 
 impl MirrorOptions {
-    /// Applies the options to a provider.
-    pub(crate) fn apply(&self, mut git: Git) -> Result<Git, GitError> {
-        for MaxAge { prefix, age } in self.git_max_age.iter().flatten() {
-            git = git.with_max_age(prefix, *age);
-        }
-        for prefix in self.git_exclude_refs.iter().flatten() {
-            git = git.without_refs(prefix)?;
-        }
-        if let Some(depth) = self.git_repo_depth {
-            git = git.with_repository_depth(depth);
-        }
-        Ok(git
-            .with_stale_policy(self.stale_policy())
-            .with_export_subst(self.git_export_subst.unwrap_or(false))
-            .with_fetch_by_id(self.git_fetch_by_id.unwrap_or(true)))
+    pub(crate) fn apply(&self, config: &mut GitConfig) {
+        config.max_ages = self.git_max_age.iter().flatten().map(|rule| (rule.prefix.clone(), rule.age)).collect();
+        config.excluded_refs = self.git_exclude_refs.clone().unwrap_or_default();
+        config.repository_depth = self.git_repo_depth;
+        config.export_subst = self.git_export_subst.unwrap_or(config.export_subst);
+        config.fetch_by_id = self.git_fetch_by_id.unwrap_or(config.fetch_by_id);
     }
 
     pub(crate) fn stale_policy(&self) -> StalePolicy {

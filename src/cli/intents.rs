@@ -140,11 +140,8 @@ async fn request_deny_rules(node: &Connection) -> anyhow::Result<Response> {
     node.send(node.request(Method::GET, "-/deny", &[])).await
 }
 
-/// Returns the cluster's own rules, and none for a node of an earlier release. An imported copy of an inherited rule would outlast it.
+/// Returns the cluster's own rules. An imported copy of an inherited rule would outlast it.
 async fn deny_rules(node: &Connection, response: Response) -> anyhow::Result<Vec<DenyRule>> {
-    if response.status() == StatusCode::NOT_FOUND {
-        return Ok(Vec::new());
-    }
     let rules: Vec<DenyRule> = typed(node.json(response).await?)?;
     Ok(rules.into_iter().filter(|rule| !rule.inherited).collect())
 }

@@ -142,38 +142,7 @@ pub(super) fn parse(wanted: &str) -> Result<EnvFilter, String> {
     check(wanted).map_err(wrong)?;
     // Silence ractor by default: it identifies actors only by number.
     let filter = if wanted.contains("ractor") { wanted.to_owned() } else { format!("{wanted},ractor=error") };
-    EnvFilter::builder().parse(with_moved_modules(&filter)).map_err(|error| wrong(error.to_string()))
-}
-
-/// The former and the current names of modules. Filters may use both.
-const MOVED_MODULES: [(&str, &str); 7] = [
-    ("cache", "app::cache"),
-    ("durable", "fs"),
-    ("durable_actors", "app::durable_actors"),
-    ("encoding", "app::encoding"),
-    ("key_actors", "app::key_actors"),
-    ("services", "app::services"),
-    ("transport", "client::transport"),
-];
-
-/// Adds a directive for each moved module that `filter` matches by its former name.
-fn with_moved_modules(filter: &str) -> String {
-    let own = filter.split(',').filter_map(|directive| directive.trim().strip_prefix("datad_gossip::"));
-    let mut own: Vec<_> =
-        own.map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()))).collect();
-    // Of two directives for one module, the later one applies. That must be the more specific one.
-    own.sort_by_key(|(target, _)| target.len());
-    let mut added = String::new();
-    for (target, rest) in own {
-        for (former, current) in MOVED_MODULES {
-            if former.starts_with(target) {
-                added += &format!("datad_gossip::{current}{rest},");
-            } else if let Some(inner) = target.strip_prefix(former).filter(|inner| inner.starts_with("::")) {
-                added += &format!("datad_gossip::{current}{inner}{rest},");
-            }
-        }
-    }
-    added + filter
+    EnvFilter::builder().parse(filter).map_err(|error| wrong(error.to_string()))
 }
 
 /// The source of valid crate names in filters.
@@ -187,7 +156,7 @@ const OTHER_PARTS: [&str; 2] = ["access", "cli"];
 /// Lists the log targets directly below `datad_gossip`.
 fn parts() -> impl Iterator<Item = &'static str> {
     let declared = |line: &'static str| line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';');
-    LIBRARY.lines().filter_map(declared).chain(OTHER_PARTS).chain(MOVED_MODULES.map(|(former, _)| former))
+    LIBRARY.lines().filter_map(declared).chain(OTHER_PARTS)
 }
 
 /// Returns whether `target` is a prefix of a known log target.

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use clap::Args;
 use datad_gossip::{
-    Pin,
+    admin::Pin,
     api::{self, counted},
     etcd::{recorded_pins, registered_keys},
     key::Key,

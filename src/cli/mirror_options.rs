@@ -21,14 +21,14 @@ pub(crate) struct HttpOptions {
     /// cargo, go, maven, conda, apt or files; see docs/mirrors.md. `'npm=URL min-age=3d exempt=@team/*'` holds back new
     /// releases; see docs/control.md. With `fallback=held`, an outage leads clients to older versions, images and commits
     /// that are held. With `stale=refuse`, it gives them an error instead of an old index or tag
-    #[arg(long, alias = "mirrors", env = "DATAD_MIRROR", value_name = "[NAME:]KIND=URL", num_args = 1.., value_delimiter = ',')]
+    #[arg(long, env = "DATAD_MIRROR", value_name = "[NAME:]KIND=URL", num_args = 1.., value_delimiter = ',')]
     #[arg(hide_env_values = true)]
     #[serde(default, deserialize_with = "list_or_tables")]
     pub(crate) mirror: Option<Vec<String>>,
     /// With --files or --mirror: how keys that match a glob are cached, such as `'*/index.json max-age=10s'`. The directives
     /// are immutable, max-age, ignore-query, include-query, forward-header, keep-header, accept and deleted. `deleted=keep` also
     /// applies to --git and --exec
-    #[arg(long, alias = "cache-rules", env = "DATAD_CACHE_RULE", value_name = "RULE", num_args = 1.., value_delimiter = ',')]
+    #[arg(long, env = "DATAD_CACHE_RULE", value_name = "RULE", num_args = 1.., value_delimiter = ',')]
     pub(crate) cache_rule: Option<Vec<String>>,
     /// With --mirror: the URL at which clients reach the cluster, for links that must be absolute [default: the host of
     /// each request]

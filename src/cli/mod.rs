@@ -230,8 +230,11 @@ pub(crate) fn main() -> ExitCode {
 
 /// Parses the command line and the environment.
 fn parse() -> Cli {
-    let program = settings::aliases::bind_variables(help::layout(Cli::command()));
-    let matches = program.try_get_matches().unwrap_or_else(|error| features::explain(error).exit());
+    let program = settings::names::ignore_empty_variables(help::layout(Cli::command()));
+    let matches = program.try_get_matches().unwrap_or_else(|error| match settings::names::removed_flag(&error) {
+        Some(message) => Cli::command().error(error.kind(), message).exit(),
+        None => features::explain(error).exit(),
+    });
     if let Some(message) = matches.subcommand().and_then(|(_, matches)| exposed_secret(matches)) {
         Cli::command().error(clap::error::ErrorKind::ValueValidation, message).exit();
     }
@@ -283,7 +286,7 @@ fn run(log: log::LogOptions, command: Command) -> Result<(), Failure> {
         #[cfg(feature = "otlp")]
         traces.as_ref(),
     )?;
-    for warning in settings::unknown::variables(&Cli::command()) {
+    for warning in settings::unknown::variables(&Cli::command()).map_err(Failure::Usage)? {
         match command {
             Command::Serve(_) => tracing::warn!("{warning}"),
             _ => output::stderr_line(&format!("warning: {warning}")),

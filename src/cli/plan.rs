@@ -55,11 +55,7 @@ pub(super) async fn plan(plan: &Plan) -> Result<(), Failure> {
     let without = plan.without.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let with = plan.with.join(",");
     let without_zone = plan.without_zone.join(",");
-    let mut query = vec![("without", without.as_str()), ("with", &with)];
-    // Older nodes reject the parameter.
-    if !without_zone.is_empty() {
-        query.push(("without_zone", &without_zone));
-    }
+    let query = [("without", without.as_str()), ("with", &with), ("without_zone", &without_zone)];
     let document = plan.ask.endpoint.get("plan", &query).await?;
     print(document, plan.ask.json, |forecast: &api::Plan| {
         let about = |bytes: Option<u64>| bytes.map_or_else(|| "?".into(), bytes_text);

@@ -113,9 +113,8 @@ pub(crate) struct ProviderOptions {
     #[arg(default_missing_value = "true")]
     pub(crate) private_origins: Option<bool>,
     /// Fetch only keys that match a pattern, where `*` matches any text: `github.com/my-org/*` [default: all]
-    #[arg(long, env = "DATAD_ALLOW", value_name = "PATTERN", visible_alias = "git-allow")]
+    #[arg(long, env = "DATAD_ALLOW", value_name = "PATTERN")]
     #[arg(num_args = 1.., value_delimiter = ',')]
-    #[serde(alias = "git_allow")]
     pub(crate) allow: Option<Vec<String>>,
 }
 
@@ -237,10 +236,16 @@ impl Upstream {
         Self { symlinks: self.symlinks.or(has_rights.then_some(Symlinks::WithinFolder)), ..self }
     }
 
-    fn files_config(&self, source: &str, data: PathBuf, allow: AllowList) -> FilesConfig {
-        let credentials = self.credentials.clone();
-        let private_origins = self.private;
-        FilesConfig { credentials, private_origins, allow, ..FilesConfig::new(source, data) }
+    fn files_config(&self, source: &str, data: PathBuf, allow: AllowList, except: &[PathBuf]) -> FilesConfig {
+        let mut config = FilesConfig::new(source, data);
+        config.credentials = self.credentials.clone();
+        config.private_origins = self.private;
+        config.allow = allow;
+        config.except = except.to_vec();
+        config.symlinks = self.symlinks;
+        config.upstream_urls.clone_from(&self.urls);
+        config.commit_wait = Some(self.store.commit_wait());
+        config
     }
 
     /// Returns the settings of a named mirror, or of `--files`.
@@ -254,12 +259,7 @@ impl Upstream {
 
     /// Applies the settings that all caches of files share.
     fn tune(&self, files: Files) -> Files {
-        let files = self.store.apply(files.with_blocks(self.blocks));
-        let files = self.urls.iter().fold(files, Files::with_upstreams);
-        match self.symlinks {
-            Some(symlinks) => files.with_symlinks(symlinks),
-            None => files,
-        }
+        self.store.apply(files.with_blocks(self.blocks))
     }
 
     /// Returns whether `--origin-credentials` has any for a host.
@@ -531,16 +531,19 @@ pub(crate) fn open(
             config.cache_bytes = cache_bytes.unwrap_or(config.cache_bytes);
             config.ssh_config = ssh_config;
             config.supervisor = this_program();
-            let git = Git::open(config).and_then(|git| upstream.mirrors.apply(git));
-            let git = git.map(|git| upstream.urls.iter().fold(git, Git::with_upstreams));
-            let git = git.context("cannot serve git repositories")?.with_push(upstream.push);
+            config.upstream_urls.clone_from(&upstream.urls);
+            config.push = upstream.push;
+            upstream.mirrors.apply(&mut config);
+            let git = Git::open(config).context("cannot serve git repositories")?;
+            let git = git.with_stale_policy(upstream.mirrors.stale_policy());
             let git = Arc::new(git.with_removal_policy(upstream.removal_policy()));
             let _ = upstream.git.set(Arc::downgrade(&git));
             Ok(git)
         }
         Origin::Files { source, key_depth, hidden } => {
-            let config =
-                FilesConfig { hidden, key_depth, except, ..upstream.files_config(&source, data.join("files"), allow) };
+            let mut config = upstream.files_config(&source, data.join("files"), allow, &except);
+            config.hidden = hidden;
+            config.key_depth = key_depth;
             open_files(config, &upstream).context("cannot serve files")
         }
         Origin::Mirrors { mirrors, others } => {
@@ -548,8 +551,8 @@ pub(crate) fn open(
             let configs = mirrors.iter().map(|spec| {
                 // Another kind would misread the stored metadata.
                 let folder = data.join("mirrors").join(format!("{}.{}", spec.name, spec.kind));
-                let files = upstream.files_config(&spec.url, folder, allow.clone());
-                upstream.mirror_config(Some(spec), FilesConfig { except: except.clone(), ..files })
+                let files = upstream.files_config(&spec.url, folder, allow.clone(), &except);
+                upstream.mirror_config(Some(spec), files)
             });
             Ok(Arc::new(open_mirrors(configs, others.transpose()?, &upstream)?))
         }

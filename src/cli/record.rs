@@ -31,8 +31,9 @@ use super::{
     failure::Failure,
     output,
     signals::Signals,
-    stream::Messages,
+    stream,
 };
+use futures::StreamExt;
 
 /// How often to flush the file and look for new members.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -39,7 +39,7 @@ const RELOADABLE: [(&[&str], Apply); 8] = [
     (&["cluster_key", "cluster_key_file", "tls_ca", "tls_cert", "tls_key"], |running, plan, _| {
         Ok(running.node.change_credentials(&plan.credentials)?)
     }),
-    (&["drop_deleted", "refresh", "repair_bytes_per_second", "upstreams"], |running, plan, _| {
+    (&["drop_deleted", "refresh", "repair_bytes_per_second", "origin_limits"], |running, plan, _| {
         Ok(running.node.change_settings(&plan.config)?)
     }),
     (&["allow"], |running, plan, _| {

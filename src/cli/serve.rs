@@ -274,13 +274,7 @@ async fn launch(plan: &Plan, http: SocketAddr) -> anyhow::Result<Node> {
     let upstream = plan.upstream.clone();
     let provider =
         tokio::task::spawn_blocking(move || provider::open(origin, allow, upstream, &data, except)).await??;
-    let mut builder = Node::builder(plan.name.clone());
-    if plan.has_validation_timeout {
-        builder = builder.validation_timeout(plan.config.validation_timeout);
-    }
-    if plan.has_not_found_ttl {
-        builder = builder.not_found_ttl(plan.config.not_found_ttl);
-    }
+    let builder = Node::builder(plan.name.clone());
     #[cfg(feature = "etcd")]
     let builder = match &plan.etcd {
         Some(etcd) => builder.etcd(etcd.clone()),

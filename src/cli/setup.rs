@@ -9,7 +9,8 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use datad_gossip::{
-    CertificateKind, Credentials, Node,
+    Credentials, Node,
+    admin::CertificateKind,
     config::NodeConfig,
     gateway::{AccessLog, Certificate, OriginRights, Rights},
     key::NodeName,
@@ -68,8 +69,6 @@ pub(super) struct Plan {
     pub(super) shutdown_delay: Duration,
     pub(super) is_child: bool,
     pub(super) is_offline: bool,
-    pub(super) has_validation_timeout: bool,
-    pub(super) has_not_found_ttl: bool,
     pub(super) access_log: Option<PathBuf>,
     pub(super) public_url: Option<url::Url>,
 }
@@ -157,8 +156,6 @@ impl Plan {
             shutdown_delay: own.shutdown_delay.unwrap_or(SHUTDOWN_DELAY),
             is_child: false,
             is_offline,
-            has_validation_timeout: own.has_validation_timeout,
-            has_not_found_ttl: own.has_not_found_ttl,
             access_log: own.access_log,
             public_url: own.provider.web.public_url,
             data,

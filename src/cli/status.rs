@@ -15,7 +15,7 @@ use super::{
     table::{Table, bytes_text, yes_no},
 };
 
-/// The query that adds the findings of all members to a status. Older releases ignore it.
+/// The query that adds the findings of all members to a status.
 pub(super) const CHECK: &[(&str, &str)] = &[("check", "true")];
 /// Maximum number of running updates to show.
 const UPDATES_SHOWN: usize = 5;
@@ -32,12 +32,6 @@ pub(super) fn age(shortage: &Shortage) -> String {
 /// Returns the reason why a key is under-replicated.
 pub(super) fn why(shortage: &Shortage) -> String {
     shortage.reason.clone().unwrap_or_else(|| format!("reason unknown; run locate {} --explain", shortage.key))
-}
-
-/// Describes the origin problems, unless they are among the findings. Release 0.3.0 does not list them there.
-pub(super) fn other_origin_problems(status: &Status) -> impl Iterator<Item = String> {
-    let are_findings = status.findings.iter().flatten().any(|finding| finding.kind == "origin");
-    status.origin_problems.iter().filter(move |_| !are_findings).map(ToString::to_string)
 }
 
 fn shortage_text(shortage: &Shortage) -> String {
@@ -119,7 +113,7 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         tokio::join!(endpoint.get("status", CHECK), endpoint.get("usage", &[]), endpoint.get("app", &[]));
     let mut document = document?;
     endpoint.check_token();
-    // The status is useful without these, which older releases lack.
+    // The status is useful without these.
     for (name, part) in [("usage", &usage), ("app", &app)] {
         if let (Some(fields), Ok(part)) = (document.as_object_mut(), part) {
             fields.insert(name.to_owned(), part.clone());
@@ -172,7 +166,6 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         pairs.extend(seed_lines(&status.seeds));
         pairs.extend(status.clocks_apart.iter().map(|clock| ("clock", clock_text(clock))));
         pairs.extend(status.settings_differ.iter().map(|setting| ("setting", setting_text(setting))));
-        pairs.extend(other_origin_problems(status).map(|problem| ("origin", problem)));
         pairs.extend(status.avoided.iter().map(|peer| ("avoided", avoided_text(peer))));
         pairs.extend(status.waiting_for.iter().map(|what| ("waiting for", what.clone())));
         pairs.extend(status.trouble.clone().map(|trouble| ("trouble", trouble)));

@@ -22,8 +22,11 @@ pub(crate) struct StoreOptions {
 }
 
 impl StoreOptions {
+    pub(crate) fn commit_wait(self) -> Duration {
+        self.files_commit_wait.unwrap_or(COMMIT_WAIT)
+    }
+
     pub(crate) fn apply(self, files: Files) -> Files {
-        let files = files.with_commit_wait(self.files_commit_wait.unwrap_or(COMMIT_WAIT));
         match self.files_memory_bytes {
             Some(bytes) => files.with_memory_bytes(bytes),
             None => files,

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, future::ready, stream::{self, BoxStream}};
+use futures::{
+    StreamExt,
+    future::ready,
+    stream::{self, BoxStream},
+};
 use reqwest::Response;
 use sse_stream::{Sse, SseByteStream};
 
@@ -21,6 +25,7 @@ pub(super) fn messages(response: Response) -> BoxStream<'static, Message> {
         let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await.ok()?.transpose()?;
         Some((chunk, response))
     });
-    let message = |event: Result<Sse, _>| event.ok().and_then(|event| Some(Message { id: event.id, data: event.data? }));
+    let message =
+        |event: Result<Sse, _>| event.ok().and_then(|event| Some(Message { id: event.id, data: event.data? }));
     SseByteStream::new(chunks).filter_map(move |event| ready(message(event))).boxed()
 }

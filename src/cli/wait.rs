@@ -13,7 +13,7 @@ use super::{
     ask::{Ask, print, typed},
     failure::Failure,
     output,
-    status::{CHECK, other_origin_problems, why},
+    status::CHECK,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -68,16 +68,6 @@ fn unfinished(status: &Status, members: Option<usize>) -> Option<String> {
     if let Some(problem) = status.origin_problems.iter().find(|one| one.kind == "denied" && one.held > 0) {
         return Some(problem.to_string());
     }
-    // An older release does not say which keys can be repaired.
-    if status.under_replicated > 0 && status.findings.is_none() {
-        let keys = counted(status.under_replicated, "key is", "keys are");
-        let example = status.lacking.first().map(|shortage| {
-            let replicas = counted(shortage.replicas, "replica", "replicas");
-            format!("`{}` has {} of {replicas} ({})", shortage.key, shortage.ready, why(shortage))
-        });
-        let detail = status.repairs_paused.clone().or(example).map(|text| format!(": {text}")).unwrap_or_default();
-        return Some(format!("{keys} under-replicated{detail}"));
-    }
     (!status.converged).then(|| format!("the cluster is still converging: {}", remaining_work(status)))
 }
 
@@ -110,7 +100,7 @@ fn summary(status: &Status) -> String {
     } else {
         format!("{keys} fully replicated")
     };
-    let rest = findings.map(|one| one.message.clone()).chain(other_origin_problems(status));
+    let rest = findings.map(|one| one.message.clone());
     rest.fold(first, |text, line| format!("{text}\n- {line}"))
 }
 
@@ -157,11 +147,6 @@ mod tests {
         assert_eq!(why(json!({})), None);
         for (changes, expected) in [
             (json!({ "members": 2, "under_replicated": 4 }), "2 of 3 members"),
-            (json!({ "under_replicated": 1, "converged": false }), "1 key is under-replicated"),
-            (
-                json!({ "under_replicated": 2, "repairs_paused": "half is lost" }),
-                "2 keys are under-replicated: half is lost",
-            ),
             (json!({ "converged": false }), "converging"),
             (json!({ "waiting_for": ["a seed"], "converged": false }), "waiting for a seed"),
             (json!({ "scanning": 5, "converged": false }), "5 keys so far"),

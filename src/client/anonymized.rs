@@ -15,7 +15,7 @@ impl Client {
             cluster: None,
             prefix_replicas: usual.prefix_replicas,
             refresh: usual.refresh,
-            upstreams: usual.upstreams,
+            origin_limits: usual.origin_limits,
             ..self.shared.context.config.clone()
         }
     }

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use super::Client;
 use crate::{
-    core::{
-        catalog::{DenyRule, Intent, IntentAck, IntentError, REASON_BYTES_MAX},
-        membership::Capability,
-    },
+    core::catalog::{DenyRule, Intent, IntentAck, IntentError, REASON_BYTES_MAX},
     key::Key,
     operations::{broadcast_intent, key_sets},
     provider::{
@@ -35,9 +32,6 @@ impl Client {
         if !intent.is_valid() {
             return Err(IntentError::Rule(format!("the reason must be text of at most {REASON_BYTES_MAX} bytes")));
         }
-        if let Some(member) = self.view().member_without(Capability::DENY) {
-            return Err(IntentError::Unsupported(member.clone()));
-        }
         self.write_rules(patterns, intent).await
     }
 
@@ -60,12 +54,7 @@ impl Client {
 
     /// Returns the meanings of `typed` that cover something held, or else all of them.
     pub(crate) async fn rules_to_add(&self, typed: &Key) -> Result<Vec<Key>, IntentError> {
-        let Spellings { mut patterns, is_by_name } = self.normalize_rule(typed)?;
-        if let Some(member) = self.view().member_without(Capability::DENY_NAMES).filter(|_| is_by_name) {
-            return Err(IntentError::Rule(format!(
-                "{member} runs a release that would ignore this rule; upgrade it, or deny the files by a pattern such as MIRROR/*/NAME?VERSION*"
-            )));
-        }
+        let mut patterns = self.normalize_rule(typed)?;
         if patterns == [typed.clone()] {
             return Ok(patterns);
         }
@@ -88,7 +77,7 @@ impl Client {
     pub(crate) fn rules_to_remove(&self, typed: &Key) -> Result<Vec<Key>, IntentError> {
         let fold = |pattern: &Key| pattern.as_str().to_lowercase().replace("@v", "@");
         let meanings = |pattern: &Key| {
-            let others = self.normalize_rule(pattern).map(|it| it.patterns).unwrap_or_default();
+            let others = self.normalize_rule(pattern).unwrap_or_default();
             Vec::from_iter(others.iter().chain([pattern]).map(fold))
         };
         let wanted = meanings(typed);
@@ -96,7 +85,7 @@ impl Client {
         stored.dedup();
         stored.retain(|pattern| wanted.contains(&fold(pattern)) || meanings(pattern).contains(&wanted[0]));
         if stored.is_empty() {
-            stored.push(self.normalize_rule(typed)?.patterns.remove(0));
+            stored.push(self.normalize_rule(typed)?.remove(0));
         }
         Ok(stored)
     }
@@ -151,6 +140,6 @@ impl Client {
         let example = format!("/{pattern}").replace(['*', '?'], "x");
         let is_repository = || self.key_of(&example).is_ok_and(|key| !key.as_str().ends_with(".git"));
         let bare = pattern.as_str().strip_suffix(".git").filter(|_| is_repository());
-        Ok(bare.and_then(|bare| Key::new(bare).ok()).unwrap_or_else(|| pattern.clone()).into())
+        Ok(vec![bare.and_then(|bare| Key::new(bare).ok()).unwrap_or_else(|| pattern.clone())])
     }
 }

@@ -65,7 +65,7 @@ pub enum MessageError {
         reason: String,
     },
     /// The caller is an actor or a loader that the target itself waits for, directly or through others. The target never
-    /// gets the call, unless its node has release 0.5.0 or earlier.
+    /// gets the call.
     #[error("deadlock: these calls form a cycle: {0}")]
     Cycle(String),
 }
@@ -109,7 +109,7 @@ pub type Replied<M> = Result<<M as Message>::Reply, MessageError>;
 /// # Messages to providers
 impl Client {
     /// Sends `message` to the [handler](crate::provider::Handlers) on a holder of `key`, preferring this node. A key
-    /// that no node holds is fetched first, within the [request timeout](crate::config::NodeConfig::request_patience).
+    /// that no node holds is fetched first, within the [request timeout](crate::config::NodeConfig::request_timeout).
     /// After a failure, the message is retried on another holder only if it is [repeatable](Message::REPEATABLE) or was
     /// not processed.
     ///

@@ -378,7 +378,7 @@ impl Client {
 
 /// # Changing the cluster
 impl Client {
-    /// Applies the reloadable settings of `config`: `refresh`, `drop_deleted`, `upstreams` and
+    /// Applies the reloadable settings of `config`: `refresh`, `drop_deleted`, `origin_limits` and
     /// `repair_bytes_per_second`. New limits also apply to queued work.
     ///
     /// # Errors

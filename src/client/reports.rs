@@ -175,7 +175,7 @@ pub struct MemberStatus {
     pub keys: usize,
     /// Its last reported load.
     pub load: Option<Load>,
-    /// The number of its keys that only dead members hold, if those keep it listed beyond `dead_kept`.
+    /// The number of its keys that only dead members hold, if those keep it listed beyond `dead_member_ttl`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only_there: Option<u64>,
 }

@@ -10,12 +10,16 @@ use crate::key::Key;
 pub(crate) struct Changeable {
     pub(crate) refresh: BTreeMap<String, RefreshPolicy>,
     pub(crate) drop_deleted: Duration,
-    pub(crate) upstreams: BTreeMap<String, OriginLimit>,
+    pub(crate) origin_limits: BTreeMap<String, OriginLimit>,
 }
 
 impl Changeable {
     pub(crate) fn of(config: &NodeConfig) -> Self {
-        Self { refresh: config.refresh.clone(), drop_deleted: config.drop_deleted, upstreams: config.upstreams.clone() }
+        Self {
+            refresh: config.refresh.clone(),
+            drop_deleted: config.drop_deleted,
+            origin_limits: config.origin_limits.clone(),
+        }
     }
 
     /// Returns the refresh policy of `key`, unless refreshes are off for it.

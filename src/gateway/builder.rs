@@ -338,13 +338,6 @@ impl GatewayBuilder {
         self
     }
 
-    /// The former name of [`client_idle_timeout`](Self::client_idle_timeout).
-    #[deprecated(note = "renamed to `client_idle_timeout`")]
-    #[must_use]
-    pub fn client_patience(self, patience: Duration) -> Self {
-        self.client_idle_timeout(patience)
-    }
-
     /// Builds the gateway.
     #[must_use]
     pub fn build(self) -> Gateway {

@@ -51,4 +51,4 @@ pub use self::{
         tls::{Certificate, ClientCertificate},
     },
 };
-pub use crate::syntax::lines::{Mistake, ParseError};
+pub use crate::syntax::lines::ParseError;

@@ -237,7 +237,6 @@ impl From<IntentError> for Problem {
                 Self::new(StatusCode::FORBIDDEN, "forbidden", "Fetching this key is not allowed", detail).about(&key)
             }
             IntentError::Replicas(_) | IntentError::Pattern(_) | IntentError::Rule(_) => Self::bad_request(detail),
-            IntentError::Unsupported(_) => Self::new(StatusCode::CONFLICT, "too-old", "A member is too old", detail),
             IntentError::Full { .. } | IntentError::Disk(_) => {
                 Self::new(StatusCode::INSUFFICIENT_STORAGE, "not-recorded", "The change could not be stored", detail)
             }

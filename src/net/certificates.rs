@@ -17,7 +17,7 @@ use super::credentials::{ClusterKey, IdentityError, KEY_BYTES};
 use crate::{
     core::health::{CertificateKind, Expiries},
     key::NodeName,
-    syntax::{x509::expiry_times, read_pem},
+    syntax::{read_pem, x509::expiry_times},
 };
 
 /// The prefix of the certificate URI that names a cluster.

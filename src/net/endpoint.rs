@@ -26,7 +26,7 @@ use super::{
     peer_service::PeerService,
     slot::ConnectionState,
     transport::{ACCEPT_TIMEOUT, DIAL_TIMEOUT, HANDSHAKES_MAX, payload_max, transport},
-    wire::{HelloRefusal, REVISION, REVISION_OLDEST, REVISION_PREVIOUS_RELEASE},
+    wire::{HelloRefusal, REVISION, REVISION_OLDEST},
 };
 use crate::{
     config::Profile,
@@ -203,13 +203,7 @@ impl Net {
             patient_transport: Arc::new(patient_transport),
             patient_dials: Mutex::default(),
             insecure,
-            revision: if world.is_behind() {
-                REVISION_OLDEST
-            } else if world.is_previous_release() {
-                REVISION_PREVIOUS_RELEASE
-            } else {
-                REVISION
-            },
+            revision: if world.is_previous_release() { REVISION_OLDEST } else { REVISION },
             silence_max: (profile.initial_rtt * SILENT_ROUND_TRIPS).clamp(SILENT_MIN, DIAL_TIMEOUT),
             pause_max: profile.idle_timeout.saturating_sub(profile.keep_alive).max(PAUSE_MIN),
             paused: watch::Sender::new(()),

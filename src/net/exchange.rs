@@ -26,7 +26,6 @@ use http_body_util::BodyExt;
 use tokio_util::io::poll_read_buf;
 use tracing::{Instrument, Span};
 
-use super::wire::REVISION_CONCERNS;
 use super::{
     errors::{CallError, code},
     graceful_close::has_answered_all,
@@ -100,9 +99,6 @@ impl Peer {
         purpose: Purpose,
         request: Request<Body>,
     ) -> Result<Response<Body>, ExchangeError> {
-        if purpose.since() > self.revision {
-            return Err(CallError::Unknown.into());
-        }
         let room = match purpose {
             Purpose::Serve | Purpose::Relay { .. } | Purpose::Message { .. } => &self.rooms.clients,
             Purpose::Part => &self.rooms.parts,
@@ -236,9 +232,7 @@ async fn respond(
         Ok(mut request) => {
             let mut given_up = std::pin::pin!(send.stopped());
             let heartbeat = Heartbeat::default();
-            if from.revision >= REVISION_CONCERNS {
-                request.extensions_mut().insert(heartbeat.clone());
-            }
+            request.extensions_mut().insert(heartbeat.clone());
             let span = trace::span!("serve", peer = %from.name, key = %head.key);
             trace::continue_from(&span, request.headers());
             let mut served = inbound.exchange(&from.name, head, request).instrument(span);
@@ -266,7 +260,7 @@ async fn respond(
             codec::write_frame(&mut send, &head).await?;
             send_body(send, body).await.map_err(|error| CodecError::Broken(error.to_string()))
         }
-        Err(refusal) => refuse(send, refusal.for_revision(from.revision)).await,
+        Err(refusal) => refuse(send, refusal).await,
     }
 }
 

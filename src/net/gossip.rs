@@ -41,7 +41,7 @@ impl Net {
                 let peer = net.peer(address, None).await.ok().filter(|peer| is_meant(&peer.name))?;
                 let mut stream = peer.connection.open_uni().await.ok()?;
                 stream.set_priority(GOSSIP_PRIORITY).ok()?;
-                let message = encode(message, peer.revision);
+                let message = encode(message);
                 net.gossip_messages.fetch_add(1, Ordering::Relaxed);
                 net.gossip_bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
                 codec::write(&mut stream, message).await.ok()?;

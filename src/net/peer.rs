@@ -20,14 +20,11 @@ use super::{
     multiplex_client::{Multiplexer, Replies, Streams},
     multiplex_pair::{PIECE_BYTES, Pairing},
     transport::DIAL_TIMEOUT,
-    wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, REVISION_VERSIONS, Reply, StreamHeader, compat},
-    wire::{
-        REVISION_TRACED_CALLS,
-        multiplex::{PairId, ServiceCall},
-    },
+    wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, Reply, StreamHeader, multiplex::ServiceCall},
 };
 use crate::{
     key::NodeName,
+    route_error::FailureKind,
     util::{
         codec,
         fair_semaphore::{FairSemaphore, Permit},
@@ -103,7 +100,6 @@ impl Peer {
     pub(super) fn new(hello: Hello, revision: u16, connection: quinn::Connection) -> Self {
         let Hello { revision: theirs, name, incarnation, advertise } = hello;
         let revision = revision.min(theirs);
-        let has_pairs = revision >= StreamHeader::MultiplexPaired(PairId::default()).since();
         let rooms = StreamLimits::default();
         let since = Instant::now();
         let answered_ms = AtomicU64::new(0);
@@ -118,7 +114,7 @@ impl Peer {
             rooms,
             messages: Messages::default(),
             pairing: Pairing::default(),
-            small_requests: Multiplexer::new(if has_pairs { Streams::Pair } else { Streams::One }),
+            small_requests: Multiplexer::new(Streams::Pair),
             large_requests: Multiplexer::new(Streams::One),
             answered_ms,
             probed_ms,
@@ -173,15 +169,12 @@ impl Peer {
         }
     }
 
-    /// Starts a call to an actor or a cache on a shared stream. Returns `None` if the peer's release lacks that.
-    pub(crate) fn call_service(&self, call: ServiceCall) -> Option<Replies> {
+    /// Starts a call to an actor or a cache on a shared stream.
+    pub(crate) fn call_service(&self, call: ServiceCall) -> Replies {
         let multiplexer = if call.body.len() > PIECE_BYTES { &self.large_requests } else { &self.small_requests };
         let mut context = HeaderMap::new();
-        if self.revision >= REVISION_TRACED_CALLS {
-            trace::pass_on(&trace::current(), &mut context);
-        }
-        (self.revision >= StreamHeader::Multiplex.since())
-            .then(|| multiplexer.call(&self.connection, call, list(&context)))
+        trace::pass_on(&trace::current(), &mut context);
+        multiplexer.call(&self.connection, call, list(&context))
     }
 
     async fn ask(&self, call: Call, timeout: Duration) -> Result<Reply, CallError> {
@@ -191,7 +184,7 @@ impl Peer {
         let exchange = async {
             let (mut send, mut recv) = self.open().await?;
             let opening = StreamHeader::Call(call);
-            if fields.is_empty() || self.revision < REVISION_VERSIONS {
+            if fields.is_empty() {
                 codec::write_frame(&mut send, &opening).await?;
             } else {
                 codec::write_frame(&mut send, &(opening, list(&fields))).await?;
@@ -199,7 +192,7 @@ impl Peer {
             let _ = send.finish();
             codec::read_frame_with(&mut recv, codec::FRAME_BYTES_MAX)
                 .await?
-                .map(|reply| compat::incoming(reply, self.revision))
+                .map(|(reply, kind)| with_failure_kind(reply, kind))
                 .ok_or_else(|| CallError::Broken("the peer closed the stream without a response".into()))
         };
         let reply = tokio::time::timeout(timeout, exchange.instrument(span))
@@ -246,4 +239,11 @@ impl Peer {
     pub(super) async fn open(&self) -> Result<(quinn::SendStream, quinn::RecvStream), CallError> {
         self.connection.open_bi().await.map_err(|error| CallError::Broken(error.to_string()))
     }
+}
+
+fn with_failure_kind(mut reply: Reply, sent: FailureKind) -> Reply {
+    if let Some(kind) = reply.failure_kind() {
+        *kind = sent;
+    }
+    reply
 }

@@ -23,10 +23,7 @@ use super::{
     transport::{
         ACCEPT_TIMEOUT, GOSSIP_AHEAD, GOSSIP_COST, HANDSHAKE_COST, HANDSHAKES_AHEAD, HANDSHAKES_MAX, OPENING_TIMEOUT,
     },
-    wire::{
-        Delta, GOSSIP_BYTES_MAX, Hello, HelloRefusal, HelloReply, REVISION_VERSIONS, Rejection, Reply, StreamHeader,
-        compat, gossip,
-    },
+    wire::{GOSSIP_BYTES_MAX, Hello, HelloRefusal, HelloReply, Rejection, Reply, StreamHeader, gossip},
 };
 use crate::{
     core::membership::Obstacle,
@@ -269,13 +266,7 @@ async fn answer(
         OPENING_TIMEOUT,
         codec::read_frame_with::<StreamHeader, HeaderList>(&mut recv, OPENING_BYTES_MAX),
     );
-    let known = opening.await.map(|opening| match opening? {
-        Some((opening, _)) if opening.since() > peer.revision => {
-            Err(CodecError::Malformed("the negotiated protocol revision lacks this message".into()))
-        }
-        opening => Ok(opening),
-    });
-    let (opening, headers) = match known {
+    let (opening, headers) = match opening.await {
         Ok(Ok(Some(opening))) => opening,
         Ok(Ok(None)) => return Ok(()),
         Ok(Err(error)) => {
@@ -299,7 +290,7 @@ async fn answer(
                 reply = inbound.call(&peer, call).instrument(span) => reply.for_revision(peer.revision),
                 _ = send.stopped() => return Ok(()),
             };
-            match compat::outgoing(&mut reply, peer.revision) {
+            match reply.failure_kind().copied() {
                 Some(kind) => codec::write_frame(&mut send, &(reply, kind)).await?,
                 None => codec::write_frame(&mut send, &reply).await?,
             }
@@ -309,9 +300,6 @@ async fn answer(
         StreamHeader::Feed(position) => {
             let deltas = inbound.feed(&peer.name, position);
             drop(inbound);
-            if peer.revision < REVISION_VERSIONS {
-                return tell(deltas.map(Delta::without_versions).boxed(), send).await;
-            }
             tell(deltas, send).await
         }
         StreamHeader::Watch => {

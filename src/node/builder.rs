@@ -47,8 +47,6 @@ pub struct NodeBuilder {
     folder: Option<PathBuf>,
     http: Option<String>,
     is_offline: bool,
-    validation_timeout: Option<Duration>,
-    not_found_ttl: Option<Duration>,
 }
 
 impl NodeBuilder {
@@ -72,8 +70,6 @@ impl NodeBuilder {
             folder: None,
             http: None,
             is_offline: false,
-            validation_timeout: None,
-            not_found_ttl: None,
         }
     }
 
@@ -224,22 +220,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Replaces [`NodeConfig::validation_timeout`], and applies it to repositories, files and mirrors even if it is the default value.
-    /// They are then served as stale whenever the origin is slower than this.
-    #[must_use]
-    pub fn validation_timeout(mut self, timeout: Duration) -> Self {
-        self.validation_timeout = Some(timeout);
-        self
-    }
-
-    /// Replaces [`NodeConfig::not_found_ttl`], and applies it to git repositories even if it is the default value. Their origins are then
-    /// not asked again for a missing repository or commit within that time.
-    #[must_use]
-    pub fn not_found_ttl(mut self, ttl: Duration) -> Self {
-        self.not_found_ttl = Some(ttl);
-        self
-    }
-
     /// Makes the node serve only what the cluster holds. It never asks its provider to fetch from or validate with an origin, and evicts
     /// no last copy. Other keys fail with [`RouteError::Offline`](crate::RouteError::Offline). Set it on all members.
     #[must_use]
@@ -333,16 +313,10 @@ impl NodeBuilder {
             folder,
             http,
             is_offline,
-            validation_timeout,
-            not_found_ttl,
             ..
         } = self;
-        let is_explicit =
-            validation_timeout.is_some() || config.validation_timeout != NodeConfig::default().validation_timeout;
-        let long_wait = if is_explicit { Wait::Brief } else { Wait::Verdict };
-        config.validation_timeout = validation_timeout.unwrap_or(config.validation_timeout);
-        let rechecks_absences = not_found_ttl.is_none() && config.not_found_ttl == NodeConfig::default().not_found_ttl;
-        config.not_found_ttl = not_found_ttl.unwrap_or(config.not_found_ttl);
+        let long_wait = if config.validation_timeout.is_some() { Wait::Brief } else { Wait::Verdict };
+        let rechecks_absences = config.not_found_ttl.is_none();
         if is_offline {
             config.last_copies = LastCopies::Keep;
             config.refresh.clear();

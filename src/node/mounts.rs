@@ -13,15 +13,11 @@ use tracing::warn;
 
 use crate::{
     client::Client,
-    core::{
-        catalog::OriginAnswer,
-        membership::{Capability, OriginProblemKind},
-        router::Wait,
-    },
+    core::{catalog::OriginAnswer, membership::OriginProblemKind, router::Wait},
     key::{Key, NodeName},
     operations::{answers, blocks, key_sets, pull, survey::has_vanished},
     provider::{
-        Answer, Body, Cluster, Feature, OriginState, OriginVerdict, Presence, Report, Setting, UpdateError, content,
+        Answer, Body, Cluster, OriginState, OriginVerdict, Presence, Report, Setting, UpdateError, content,
         deny::DenyList,
     },
     request::{blocks::report_corrupt, derived, origin_verdict, route},
@@ -77,7 +73,7 @@ impl Cluster for Handle {
             Setting::Pin(key) => shared.lookup.policy.pinned(key).is_some(),
             Setting::OwnLimits(key) => {
                 let present = shared.context.present.borrow();
-                let mut prefixes = present.upstreams.keys().chain(shared.context.config.prefix_replicas.keys());
+                let mut prefixes = present.origin_limits.keys().chain(shared.context.config.prefix_replicas.keys());
                 prefixes.any(|prefix| prefix.trim_end_matches('/').contains('/') && key.as_str().starts_with(prefix))
             }
             Setting::OtherOrigin(fingerprint) => {
@@ -86,18 +82,10 @@ impl Cluster for Handle {
         }
     }
 
-    fn member_without(&self, feature: Feature<'_>) -> Option<NodeName> {
+    fn member_without_mirror(&self, name: &str) -> Option<NodeName> {
         let view = self.shared.upgrade()?.lookup.view.snapshot();
-        let capability = match feature {
-            Feature::Mirror(name) => {
-                let mut owners = view.alive().filter(|member| member.is_eligible());
-                return owners.find(|member| !member.serves.has_mirror(name)).map(|member| member.name.clone());
-            }
-            Feature::Revisions => Capability::REVISIONS,
-            Feature::Content => Capability::CONTENT,
-        };
-        // Before its first view, this node supports nothing.
-        (!view.all_support(capability)).then(|| view.member_without(capability).unwrap_or(&self.node).clone())
+        let mut owners = view.alive().filter(|member| member.is_eligible());
+        owners.find(|member| !member.serves.has_mirror(name)).map(|member| member.name.clone())
     }
 
     fn presence(&self, key: &Key) -> Presence {
@@ -179,7 +167,7 @@ impl Cluster for Handle {
     async fn pace(&self, key: &Key) -> Result<(), UpdateError> {
         let shared = self.unless_rate_limited(key)?;
         shared.context.require_online()?;
-        let delay = shared.routing.origins.reserve(key, shared.context.config.request_patience);
+        let delay = shared.routing.origins.reserve(key, shared.context.config.request_timeout);
         tokio::time::sleep(delay.ok_or_else(|| later(RETRY_AFTER))?).await;
         Ok(())
     }

@@ -90,7 +90,7 @@ async fn map_at(shared: &Shared, file: &Key, holder: &NodeName) -> Option<(Block
         }
         let peer = shared.peers.peer(holder).await?;
         let exchange = peer.exchange(file, Purpose::Export, request);
-        Ok::<_, BoxError>(timeout(shared.context.config.request_patience, exchange).await??)
+        Ok::<_, BoxError>(timeout(shared.context.config.request_timeout, exchange).await??)
     };
     let response = head.await.inspect_err(|error| warn!(key = %file, %holder, %error, "cannot check for blocks"));
     let headers = response.ok()?.into_parts().0.headers;

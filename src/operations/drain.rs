@@ -46,8 +46,6 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 const COPY_MAX: Duration = Duration::from_secs(3600);
 /// The time limit for a call to a member that drains while it makes progress.
 const CALL_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The time that a member gets beyond its own timeout, for its last check and its goodbye.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a drain ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -222,7 +220,7 @@ async fn wait_for_replicas(shared: &Arc<Shared>, handoff: &Handoff<'_>, mut dead
     }
 }
 
-/// Drains another member. An older release has only a total timeout, and counts unchecked keys as remaining.
+/// Drains another member.
 pub(crate) async fn at_peer(
     shared: &Shared,
     node: &NodeName,
@@ -230,22 +228,8 @@ pub(crate) async fn at_peer(
     timeout: DrainTimeout,
 ) -> Result<Drained, CallError> {
     let peer = shared.peers.peer(node).await?;
-    let (DrainTimeout::Total(timeout_ms) | DrainTimeout::Stalled(timeout_ms)) = timeout;
-    let total = Duration::from_millis(timeout_ms.into()) + REPLY_TIMEOUT;
-    let limit = if matches!(timeout, DrainTimeout::Total(_)) { total } else { CALL_MAX };
-    let call = calls::DrainUntil { force, timeout };
-    // After its keys, such a peer hands off its actors, within a timeout of its own.
-    let (drained, counts) = match peer.call(calls::DrainCounted(call.clone()), CALL_MAX).await {
-        Err(CallError::Unknown) => match peer.call(call, limit).await {
-            Err(CallError::Unknown) => {
-                (peer.call(calls::Drain { force, timeout_ms }, total).await?, DrainCounts::default())
-            }
-            reply => {
-                reply.map(|(drained, unchecked)| (drained, DrainCounts { unchecked, ..DrainCounts::default() }))?
-            }
-        },
-        reply => reply?,
-    };
+    // After its keys, the peer hands off its actors, within a timeout of its own.
+    let (drained, counts) = peer.call(calls::DrainCounted(calls::DrainUntil { force, timeout }), CALL_MAX).await?;
     let calls::Drained { left, remaining, keys } = drained;
     let DrainCounts { unchecked, handed_off, evicted } = counts;
     Ok(Drained { node: node.clone(), left, remaining, keys, unchecked, handed_off, evicted })
@@ -256,13 +240,6 @@ pub(crate) async fn for_peer(shared: &Arc<Shared>, call: calls::DrainUntil) -> (
     let Drained { left, remaining, keys, unchecked, handed_off, evicted, .. } =
         drain(shared, call.force, call.timeout).await;
     (calls::Drained { left, remaining, keys }, DrainCounts { unchecked, handed_off, evicted })
-}
-
-/// Drains this node at the request of a peer that has no separate count of unchecked keys.
-pub(crate) async fn for_older_peer(shared: &Arc<Shared>, call: calls::Drain) -> calls::Drained {
-    let call = calls::DrainUntil { force: call.force, timeout: DrainTimeout::Total(call.timeout_ms) };
-    let (drained, DrainCounts { unchecked, .. }) = for_peer(shared, call).await;
-    calls::Drained { remaining: drained.remaining + unchecked, ..drained }
 }
 
 /// Announces a permanent departure, and waits for that to spread.

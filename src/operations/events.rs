@@ -204,8 +204,6 @@ async fn ask_one(shared: Arc<Shared>, name: NodeName, mut backfill: Option<TaskT
                     shared.events.hear(event);
                 }
             }
-            // It may be upgraded.
-            Err(CallError::Unknown) => tokio::time::sleep(POLL_TIMEOUT).await,
             Err(error) => {
                 debug!(member = %name, %error, "cannot poll the member's events");
                 tokio::time::sleep(RETRY).await;

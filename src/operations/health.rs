@@ -14,7 +14,7 @@ use crate::{
     core::{
         balancer::{DiskPressure, Need, Outlook},
         health::{self, Finding, Report, Response, SpreadSurvey},
-        membership::{Capability, Member, MemberState, OriginProblem},
+        membership::{Member, MemberState, OriginProblem},
     },
     key::{Key, NodeName},
     net::{CallError, wire::calls::Health},
@@ -42,9 +42,7 @@ pub(crate) async fn check(shared: &Shared) -> Vec<Finding> {
         join3(asked.buffer_unordered(CONCURRENCY).collect(), survey_spread(shared, deadline), service).await;
     let with_source = |problem: OriginProblem| (shared.traffic.usage.meter(&problem.example).name.clone(), problem);
     let problems: Vec<_> = origin_problems(shared).into_iter().map(with_source).collect();
-    let too_old = view.member_without(Capability::DENY).filter(|_| !shared.lookup.policy.denied.load().is_empty());
-    let findings = health::diagnose(&shared.lookup.view.snapshot(), &responses, &spread, &service, &problems);
-    too_old.map(health::ignores_deny_rules).into_iter().chain(findings).collect()
+    health::diagnose(&shared.lookup.view.snapshot(), &responses, &spread, &service, &problems)
 }
 
 /// Scans the known keys for those in a single zone, until `deadline` at most.
@@ -79,7 +77,6 @@ async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Response {
     match timeout_at(deadline, peer.call(Health, CHECK_TIMEOUT)).await.unwrap_or(Err(CallError::Timeout(CHECK_TIMEOUT)))
     {
         Ok(report) => Response::Report(report),
-        Err(CallError::Unknown) => Response::Unavailable { is_low_on_space },
         Err(error) => Response::Failed(error.to_string()),
     }
 }

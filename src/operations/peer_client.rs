@@ -83,7 +83,7 @@ impl PeerFetch for PeerClient {
                 (self.peers.peer(&relay).await?, Purpose::Export.through(peer.clone()))
             }
         };
-        let timeout = self.context.config.request_patience;
+        let timeout = self.context.config.request_timeout;
         let answer = tokio::time::timeout(timeout, self.peers.exchange(&connected, key, purpose, request)).await;
         let answer = answer.map_err(|_| Rejection::Failed(format!("timed out after {timeout:?}")))?;
         if matches!(answer, Err(ExchangeError::Refused(Rejection::NotHeld))) {

@@ -9,15 +9,12 @@ use tracing::debug;
 use crate::{
     core::{
         membership::View,
-        registry::{Delta, FEED_DELAY_MIN, Position, Sender, Version, feed_delay},
+        registry::{Delta, FEED_DELAY_MIN, Position, Version, feed_delay},
     },
     key::NodeName,
     net::{
         CallError, Peer,
-        wire::{
-            REVISION_PRESUMED,
-            calls::{Pull, PullPresumed},
-        },
+        wire::calls::{Pull, PullPresumed},
     },
     runtime::{
         Shared,
@@ -45,10 +42,10 @@ pub(crate) async fn follow(peers: Arc<Peers>, name: NodeName, ledgers: Mailbox<R
 
 async fn follow_once(peers: &Peers, name: &NodeName, ledgers: &Mailbox<Request>) -> Result<(), CallError> {
     let peer = peers.peer(name).await?;
-    let position = ledgers.position_of(name.clone(), Sender::Writer).await.map_err(gone)?;
+    let position = ledgers.position_of(name.clone()).await.map_err(gone)?;
     let mut deltas = std::pin::pin!(peer.follow(position).await?);
     while let Some(delta) = deltas.next().await {
-        if !ledgers.received(name.clone(), Box::new(delta?), Sender::Writer).await.map_err(gone)? {
+        if !ledgers.received(name.clone(), Box::new(delta?)).await.map_err(gone)? {
             return Err(CallError::Broken("the delta does not continue the known ledger".into()));
         }
     }
@@ -63,17 +60,16 @@ pub(crate) async fn pull_through(
     relay: &NodeName,
 ) -> Result<(), CallError> {
     let peer = peers.peer(relay).await?;
-    let sender = if relay == name { Sender::Writer } else { Sender::Relay };
     loop {
-        let position = ledgers.position_of(name.clone(), sender).await.map_err(gone)?;
+        let position = ledgers.position_of(name.clone()).await.map_err(gone)?;
         let request = Pull { node: name.clone(), position };
         let Some(delta) = peer.call(request, PULL_TIMEOUT).await? else { break };
         debug!(member = %name, %relay, changes = delta.changes.len(), "pulled a ledger delta");
-        if !ledgers.received(name.clone(), delta, sender).await.map_err(gone)? {
+        if !ledgers.received(name.clone(), delta).await.map_err(gone)? {
             return Err(CallError::Broken("the delta does not continue the known ledger".into()));
         }
     }
-    if sender == Sender::Relay && peer.revision >= REVISION_PRESUMED {
+    if relay != name {
         pull_presumed(&peer, ledgers, name).await?;
     }
     Ok(())

@@ -36,7 +36,7 @@ use crate::{
         registry::HolderState,
     },
     key::{Key, NodeName},
-    net::{CallError, wire::calls::Stays},
+    net::wire::calls::Stays,
     runtime::{Shared, free_space::members_with_space},
 };
 
@@ -93,7 +93,7 @@ impl Peers<'_> {
             .collect()
     }
 
-    /// Asks who stops too. Members of release 0.4.0 lack the call, so it waits for their gossip instead.
+    /// Asks who stops too.
     async fn ask_who_stays(&mut self) {
         let shared = self.shared;
         let wait = shared.context.config.profile.settle().min(self.time_limit / 8);
@@ -109,7 +109,7 @@ impl Peers<'_> {
         self.silent.clear();
         for (name, reply) in join_all(calls).await {
             match reply {
-                Ok(Ok(true) | Err(CallError::Unknown)) => {}
+                Ok(Ok(true)) => {}
                 Ok(Ok(false)) => {
                     self.stopping.insert(name);
                 }

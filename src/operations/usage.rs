@@ -18,7 +18,7 @@ use crate::{
         usage::{Counts, MINUTE_MS, MINUTES, Report, SourceReport},
     },
     key::NodeName,
-    net::{CallError, wire::calls},
+    net::wire::calls,
     runtime::Shared,
 };
 
@@ -68,7 +68,6 @@ async fn ask(shared: &Shared, member: &Member, deadline: Instant) -> Result<Repo
     let call = async { shared.peers.peer(&member.name).await?.call(calls::Usage, COLLECT_TIMEOUT).await };
     match timeout_at(deadline, call).await {
         Ok(Ok(report)) => Ok(report),
-        Ok(Err(CallError::Unknown)) => Err("older release"),
         Ok(Err(_)) | Err(_) => Err("no response"),
     }
 }

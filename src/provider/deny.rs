@@ -48,20 +48,8 @@ pub(crate) fn decode_header(value: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(LETTERS_MAX).collect()
 }
 
-/// What a typed rule may mean, as keys spell it.
-#[derive(Debug)]
-pub(crate) struct Spellings {
-    /// Never empty. An image may have several.
-    pub(crate) patterns: Vec<Key>,
-    /// Whether they name a package that only the names of its files reveal.
-    pub(crate) is_by_name: bool,
-}
-
-impl From<Key> for Spellings {
-    fn from(pattern: Key) -> Self {
-        Self { patterns: vec![pattern], is_by_name: false }
-    }
-}
+/// What a typed rule may mean, as keys spell it. Never empty; an image may have several.
+pub(crate) type Spellings = Vec<Key>;
 
 /// A key pattern, or `PACKAGE@VERSION`.
 #[derive(Debug)]

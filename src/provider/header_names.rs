@@ -44,8 +44,6 @@ pub(crate) const MAX_AGE: HeaderName = HeaderName::from_static("x-datad-max-age"
 pub(crate) const NO_SPACE: HeaderName = HeaderName::from_static("x-datad-no-space");
 /// The number of clients that a request stands for, so that the holder can detect hot keys.
 pub(crate) const USES: HeaderName = HeaderName::from_static("x-datad-uses");
-/// Marks an older peer's request as a loop check, and has the chain.
-pub(crate) const LOOP_CHECK: HeaderName = HeaderName::from_static("x-datad-loop-check");
 /// Marks a stored index that its origin has removed, and has the fingerprint of that origin.
 pub(crate) const REMOVED: HeaderName = HeaderName::from_static("x-datad-removed");
 /// Marks a stored object whose headers a 304 response has changed.

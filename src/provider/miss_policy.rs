@@ -1,7 +1,7 @@
 //! How a request is handled while its key is being fetched.
 //!
 //! ```text
-//!   Wait    no response before a node holds the key; after `request_patience` the client gets 504
+//!   Wait    no response before a node holds the key; after `request_timeout` the client gets 504
 //!   WaitOn  the same, for as long as the fetch makes progress
 //!   Part    the node that fetches answers from what it has so far (`Provider::serve_part`)
 //!   Begin   the response begins now, and continues when a node holds the key (`Provider::begin`)
@@ -23,7 +23,7 @@ use crate::route_error::RouteError;
 #[non_exhaustive]
 pub enum MissPolicy {
     /// Wait until a node has the key, for at most
-    /// [`request_patience`](crate::config::NodeConfig::request_patience).
+    /// [`request_timeout`](crate::config::NodeConfig::request_timeout).
     Wait,
     /// Wait for as long as the fetch makes progress. For clients without a timeout.
     WaitOn,

@@ -55,7 +55,6 @@ pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
 pub(crate) use self::mount::{ClientName, KeyFacts, MayRead, RequiresLogin};
 pub(crate) use self::scope::Unstored;
-#[doc(hidden)]
 pub use self::scope::{EarlyListing, Miss, Scope, Scoped};
 #[doc(hidden)]
 pub use self::tier::KeyOrigins;
@@ -85,8 +84,8 @@ pub(crate) use self::{
     header_names::BLOCK_MAP,
     messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, success_line, type_of},
     mount::{
-        Answer, Cluster, FallbackKind, Feature, FetchQuota, HEADER, MountError, OriginProbe, OriginState,
-        OriginVerdict, Presence, QUERY, Report, Setting,
+        Answer, Cluster, FallbackKind, FetchQuota, HEADER, MountError, OriginProbe, OriginState, OriginVerdict,
+        Presence, QUERY, Report, Setting,
     },
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy, WholeKey},
     update::{NoPeers, Progress},
@@ -96,12 +95,6 @@ pub(crate) use self::{
 pub(crate) use self::{
     blocks::{FileVersion, HEADER_BYTES_MAX},
     mount::Frontend,
-};
-// Former names. Unlike a type alias, a re-export also works in `use Meanwhile::*`.
-pub use self::{
-    metric::Metric as Measure,
-    miss_policy::{MissPolicy as Meanwhile, PendingResponse as Awaited},
-    scrub_throttle::ScrubThrottle as Reading,
 };
 use crate::key::{Key, KeyError};
 
@@ -134,9 +127,6 @@ pub(crate) const UNNAMED_SOURCE: &str = "other";
 ///   [`is_at_origin`](Self::is_at_origin), [`block_source`](Self::block_source), [`follow_ownership`](Self::follow_ownership),
 ///   [`is_disposable`](Self::is_disposable), [`upgrade_storage`](Self::upgrade_storage), [`probe_storage`](Self::probe_storage)
 /// - **Monitoring**: [`describe`](Self::describe), [`metrics`](Self::metrics), [`sources`](Self::sources)
-///
-/// Seven methods also have a former name, listed last. Implement either name, and call the current one. The built-in providers
-/// implement the former names, so that wrappers written against earlier releases still reach them.
 #[async_trait]
 pub trait Provider: Send + Sync + 'static {
     // Required
@@ -267,7 +257,10 @@ pub trait Provider: Send + Sync + 'static {
     /// Returns the key whose read permission also covers `key`, such as the document for one of its attachments. The
     /// default is the [parent](Provider::parent_of), or `key` itself.
     fn acl_key(&self, key: &Key) -> Key {
-        self.read_as(key)
+        let parent = self.parent_of(key);
+        // Where a wrapper's `parent_of` differs, it wins.
+        let inner = self.inner().filter(|inner| inner.parent_of(key) == parent);
+        inner.map(|inner| inner.acl_key(key)).or(parent).unwrap_or_else(|| key.clone())
     }
 
     /// Asks the origin whether a client with this `Authorization` header may read the key. A gateway that delegates
@@ -277,7 +270,8 @@ pub trait Provider: Send + Sync + 'static {
     /// # Errors
     /// The origin did not respond.
     async fn authorize(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
-        self.admits(key, credential).await
+        let unable = || UpdateError::Failed("this provider cannot delegate authorization to its origin".to_owned());
+        self.inner().ok_or_else(unable)?.authorize(key, credential).await
     }
 
     /// Returns the origins that may be upstream tiers, whose deny rules then apply here too. Only the built-in providers have some.
@@ -325,7 +319,8 @@ pub trait Provider: Send + Sync + 'static {
     /// Returns whether identical requests for one key get identical responses until its data changes. A node that does
     /// not hold the key may then coalesce them, and cache the response for a second. The default is false.
     fn is_cacheable(&self, request: &http::request::Parts) -> bool {
-        self.is_shared(request)
+        let _ = request;
+        false
     }
 
     /// Returns whether a holder builds the response at great cost and then caches it. Nodes send such requests for a key to
@@ -423,13 +418,14 @@ pub trait Provider: Send + Sync + 'static {
         key: &Key,
         request: &http::request::Parts,
     ) -> Result<Option<Response<Body>>, UpdateError> {
-        self.preview(key, request).await
+        let _ = (key, request);
+        Ok(None)
     }
 
     /// Chooses what happens to a request while its key is being fetched. `body` is the whole request body. Requests
     /// with large bodies and non-idempotent requests always wait, which is also the default.
     fn miss_policy(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
-        self.meanwhile(key, request, body)
+        self.inner().map_or(MissPolicy::Wait, |inner| inner.miss_policy(key, request, body))
     }
 
     /// Responds to a [`MissPolicy::Part`] request from the data that the running [`Provider::update`] has received. The
@@ -456,7 +452,8 @@ pub trait Provider: Send + Sync + 'static {
         request: &Request<Bytes>,
         pending: PendingResponse,
     ) -> Result<Response<Body>, PendingResponse> {
-        self.begin(key, request, pending)
+        let _ = (key, request);
+        Err(pending)
     }
 
     // Replication and storage
@@ -572,7 +569,7 @@ pub trait Provider: Send + Sync + 'static {
     /// Returns metrics to add to the node's own. It is called for each scrape, so it must be cheap. By default there
     /// are none.
     fn metrics(&self) -> Vec<Metric> {
-        self.measures()
+        self.inner().map(Provider::metrics).unwrap_or_default()
     }
 
     /// Maps key prefixes to the names under which their usage is reported. The longest prefix wins. Names become metric
@@ -591,64 +588,6 @@ pub trait Provider: Send + Sync + 'static {
     /// difference. Names must not contain `=`, and neither names nor values a line break.
     fn origin_settings(&self) -> BTreeMap<String, String> {
         self.inner().map(Provider::origin_settings).unwrap_or_default()
-    }
-
-    // Former names
-
-    /// The former name of [`Provider::miss_policy`], whose default calls it.
-    fn meanwhile(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
-        self.inner().map_or(MissPolicy::Wait, |inner| inner.miss_policy(key, request, body))
-    }
-
-    /// The former name of [`Provider::head_from_origin`], whose default calls it.
-    ///
-    /// # Errors
-    /// As [`Provider::head_from_origin`].
-    async fn preview(&self, key: &Key, request: &http::request::Parts) -> Result<Option<Response<Body>>, UpdateError> {
-        let _ = (key, request);
-        Ok(None)
-    }
-
-    /// The former name of [`Provider::begin_response`], whose default calls it.
-    ///
-    /// # Errors
-    /// As [`Provider::begin_response`].
-    fn begin(
-        &self,
-        key: &Key,
-        request: &Request<Bytes>,
-        pending: PendingResponse,
-    ) -> Result<Response<Body>, PendingResponse> {
-        let _ = (key, request);
-        Err(pending)
-    }
-
-    /// The former name of [`Provider::is_cacheable`], whose default calls it.
-    fn is_shared(&self, request: &http::request::Parts) -> bool {
-        let _ = request;
-        false
-    }
-
-    /// The former name of [`Provider::authorize`], whose default calls it.
-    ///
-    /// # Errors
-    /// As [`Provider::authorize`].
-    async fn admits(&self, key: &Key, credential: Option<&http::HeaderValue>) -> Result<Admission, UpdateError> {
-        let unable = || UpdateError::Failed("this provider cannot delegate authorization to its origin".to_owned());
-        self.inner().ok_or_else(unable)?.authorize(key, credential).await
-    }
-
-    /// The former name of [`Provider::acl_key`], whose default calls it.
-    fn read_as(&self, key: &Key) -> Key {
-        let parent = self.parent_of(key);
-        // Where a wrapper's `parent_of` differs, it wins.
-        let inner = self.inner().filter(|inner| inner.parent_of(key) == parent);
-        inner.map(|inner| inner.acl_key(key)).or(parent).unwrap_or_else(|| key.clone())
-    }
-
-    /// The former name of [`Provider::metrics`], whose default calls it.
-    fn measures(&self) -> Vec<Metric> {
-        self.inner().map(Provider::metrics).unwrap_or_default()
     }
 }
 

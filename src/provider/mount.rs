@@ -86,7 +86,7 @@ pub(crate) trait Frontend: Send + Sync {
 
     /// Spells the package in a deny rule as keys do, and checks its version.
     fn normalize_rule(&self, pattern: &Key) -> Result<Spellings, String> {
-        Ok(pattern.clone().into())
+        Ok(vec![pattern.clone()])
     }
 
     /// Returns the origin's last answer for `key`, if this node remembers one.
@@ -203,16 +203,6 @@ pub(crate) enum Setting<'a> {
     OtherOrigin(&'a str),
 }
 
-/// What a mirror may need of all members.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Feature<'a> {
-    Mirror(&'a str),
-    /// Versions that differ only in their headers.
-    Revisions,
-    /// Shared content, derived objects and the pointers of branches.
-    Content,
-}
-
 /// What the node knows about an origin.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OriginState {
@@ -305,7 +295,7 @@ pub(crate) trait Cluster: Send + Sync {
 
     fn deny_rules(&self) -> Arc<DenyList>;
 
-    fn member_without(&self, feature: Feature<'_>) -> Option<NodeName>;
+    fn member_without_mirror(&self, name: &str) -> Option<NodeName>;
 
     fn presence(&self, key: &Key) -> Presence;
 
@@ -357,10 +347,6 @@ impl dyn Cluster + '_ {
 
     pub(crate) fn is_held_or_fetching(&self, key: &Key) -> bool {
         self.presence(key) != Presence::Missing
-    }
-
-    pub(crate) fn supports(&self, feature: Feature<'_>) -> bool {
-        self.member_without(feature).is_none()
     }
 
     /// Returns the held link of `name`.

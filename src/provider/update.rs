@@ -257,7 +257,7 @@ impl UpdateContext {
         Self { is_damaged, ..self }
     }
 
-    /// Returns whether all members can serve a file that is split into blocks.
+    /// Returns whether the caller can serve a file that is split into blocks, as a node can.
     pub(crate) fn may_split(&self) -> bool {
         self.may_split
     }

@@ -202,10 +202,6 @@ impl Provider for ByPrefix {
         self.of(key).acl_key(key)
     }
 
-    fn read_as(&self, key: &Key) -> Key {
-        self.of(key).acl_key(key)
-    }
-
     fn redirect_write(
         &self,
         key: &Key,
@@ -288,10 +284,6 @@ impl Provider for ByPrefix {
         self.at(request.uri.path()).is_cacheable(request)
     }
 
-    fn is_shared(&self, request: &Parts) -> bool {
-        self.at(request.uri.path()).is_cacheable(request)
-    }
-
     fn has_affinity(&self, request: &Parts) -> bool {
         self.at(request.uri.path()).has_affinity(request)
     }
@@ -304,15 +296,7 @@ impl Provider for ByPrefix {
         self.of(key).head_from_origin(key, request).await
     }
 
-    async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
-        self.of(key).head_from_origin(key, request).await
-    }
-
     fn miss_policy(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
-        self.of(key).miss_policy(key, request, body)
-    }
-
-    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
         self.of(key).miss_policy(key, request, body)
     }
 
@@ -345,15 +329,6 @@ impl Provider for ByPrefix {
         self.of(key).begin_response(key, request, awaited)
     }
 
-    fn begin(
-        &self,
-        key: &Key,
-        request: &Request<Bytes>,
-        awaited: PendingResponse,
-    ) -> Result<Response<Body>, PendingResponse> {
-        self.of(key).begin_response(key, request, awaited)
-    }
-
     fn is_disposable(&self, key: &Key) -> bool {
         self.of(key).is_disposable(key)
     }
@@ -363,10 +338,6 @@ impl Provider for ByPrefix {
     }
 
     async fn authorize(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
-        self.of(key).authorize(key, credential).await
-    }
-
-    async fn admits(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
         self.of(key).authorize(key, credential).await
     }
 
@@ -401,10 +372,6 @@ impl Provider for ByPrefix {
     }
 
     fn metrics(&self) -> Vec<Metric> {
-        self.all().flat_map(|provider| provider.metrics()).collect()
-    }
-
-    fn measures(&self) -> Vec<Metric> {
         self.all().flat_map(|provider| provider.metrics()).collect()
     }
 

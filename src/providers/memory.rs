@@ -261,7 +261,7 @@ impl Provider for Memory {
         (!matches!(request.method, Method::GET | Method::HEAD)).then(wrong_method)
     }
 
-    fn is_shared(&self, request: &http::request::Parts) -> bool {
+    fn is_cacheable(&self, request: &http::request::Parts) -> bool {
         request.method == Method::GET
     }
 

@@ -47,7 +47,7 @@ mod testing;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod versions;
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::provider::UpdateError;
 
@@ -85,5 +85,5 @@ fn exists_at_origin<T>(result: Result<T, UpdateError>) -> Result<Option<bool>, U
 /// Returns a short digest for [`Description::version`](crate::provider::Description). 48 bits of SHA-256 are enough to
 /// distinguish the versions of one key.
 fn version_of(data: &[u8]) -> String {
-    hex::encode(&Sha256::digest(data)[..6])
+    hex::encode(&digest(&SHA256, data).as_ref()[..6])
 }

@@ -52,7 +52,12 @@ async fn recheck(shared: &Shared, key: &Key, part: Option<String>, check: BoxFut
     let due = next_round(shared, key).await;
     let run = async {
         if let Err(UpdateError::Denied(_) | UpdateError::Forbidden(_)) = check.await {
-            routing.origins.backoff().suspend(context.uptime(), key, Query::Recheck, context.config.not_found_ttl);
+            routing.origins.backoff().suspend(
+                context.uptime(),
+                key,
+                Query::Recheck,
+                context.config.not_found_ttl_or_default(),
+            );
         }
     };
     routing.validations.rechecks.join_running(&(key.clone(), part, due), run).await;
@@ -72,7 +77,7 @@ async fn probe(shared: &Shared, key: &Key) -> Result<(), UpdateError> {
     admit(shared, key, Cost::Check).await?;
     let call = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(scoped.probe_absent(key));
     // By then the absence has expired, and the request causes an ordinary fetch.
-    let Ok((result, _)) = timeout(context.config.not_found_ttl, call).await else { return Ok(()) };
+    let Ok((result, _)) = timeout(context.config.not_found_ttl_or_default(), call).await else { return Ok(()) };
     routing.origins.record(key, result.as_ref().err());
     result?;
     routing.origins.backoff().reset(key);

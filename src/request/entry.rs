@@ -68,7 +68,7 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
     }
     let routed = async {
         let began = tokio::time::Instant::now();
-        let not_found_ttl = shared.context.config.not_found_ttl;
+        let not_found_ttl = shared.context.config.not_found_ttl_or_default();
         let mut response = send_once(shared, key, &parts, body, None).await?;
         if response.status() == StatusCode::PRECONDITION_FAILED && matches!(freshness, Some(Freshness::MaxAge(..))) {
             // The client may know a newer version.

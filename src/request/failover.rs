@@ -172,8 +172,7 @@ impl<'a> Failover<'a> {
         let mut failures = Vec::new();
         while let Some((reply, node)) = replies.next().await {
             match reply {
-                // A member of 0.5.0 can only tell by a validation.
-                Ok(None | Some(StaleReason::Deleted)) | Err(CallError::Unknown) => return Ok(node),
+                Ok(None | Some(StaleReason::Deleted)) => return Ok(node),
                 Ok(Some(reason)) => failures.push(reason),
                 Err(_) => {}
             }
@@ -264,7 +263,7 @@ impl<'a> Failover<'a> {
 /// # Errors
 /// This node has no usable copy.
 pub(crate) async fn validate(shared: &Arc<Shared>, key: &Key, terms: &ValidationTerms) -> Result<Validated, Rejection> {
-    let limit = shared.context.config.request_patience;
+    let limit = shared.context.config.request_timeout;
     let failover = Failover::new(shared, key, FetchKind::Refresh, Instant::now() + limit);
     let hedge =
         Hedge { validate: Box::pin(failover.hedge(shared, terms)), probe: probe_next(shared, key, &terms.scope) };
@@ -292,7 +291,7 @@ fn probe_next(shared: &Arc<Shared>, key: &Key, scope: &Scope) -> ProbeNext {
     Arc::new(move || {
         let (shared, key, scope) = asked.clone();
         Box::pin(async move {
-            let deadline = Instant::now() + shared.context.config.request_patience;
+            let deadline = Instant::now() + shared.context.config.request_timeout;
             let failover = Failover::new(&shared, &key, FetchKind::Refresh, deadline);
             let _ = failover.first_answered(failover.next_nodes(NodeFault::Route), &scope, Wait::Verdict).await;
         })

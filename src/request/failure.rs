@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    net::{CallError, ExchangeError, wire::Rejection},
+    net::{ExchangeError, wire::Rejection},
     provider::Body,
     route_error::AttemptError,
 };
@@ -50,10 +50,6 @@ impl From<ExchangeError> for Failure {
         match error {
             ExchangeError::Refused(refusal) => refusal.into(),
             ExchangeError::Request(reason) => Self::Request(reason),
-            // The request was not sent, and the node is healthy.
-            ExchangeError::Call(CallError::Unknown) => {
-                Self::Node(AttemptError::Refused(CallError::Unknown.to_string()))
-            }
             other => Self::Node(AttemptError::Unreachable(other.to_string())),
         }
     }

@@ -160,7 +160,7 @@ pub(crate) async fn find_or_fetch(shared: &Arc<Shared>, wanted: &Wanted<'_>) -> 
                 }
             }
         }
-        if Instant::now() + RETRY >= deadline.min(seen_to + shared.context.config.request_patience) {
+        if Instant::now() + RETRY >= deadline.min(seen_to + shared.context.config.request_timeout) {
             let untaken = if whom_to_ask(shared, key).is_none() { no_taker(shared) } else { declined };
             return fetched(untaken.unwrap_or(Ensured::Pending));
         }
@@ -383,11 +383,17 @@ mod tests {
         let ring = shared.lookup.view.load().ring().fingerprint();
         let wanted = Wanted { hops: 0, ..Wanted::for_request(&key, 20_000) };
         assert_eq!(ensure(shared, &wanted).await, Err(Rejection::Elsewhere { ring }));
-        let request = |hops| calls::Ensure { key: key.clone(), timeout_ms: 10_000, hops, ring };
+        let request = |hops| calls::EnsureFor {
+            call: calls::Ensure { key: key.clone(), timeout_ms: 10_000, hops, ring },
+            is_create: false,
+            demand: wanted.interest.demand.clone(),
+            until_readable: false,
+        };
         let to_a = b.shared().peers.peer(a.name()).await.unwrap();
         let refused = to_a.call(request(0), TIMEOUT).await.unwrap_err();
         let elsewhere = Rejection::Elsewhere { ring };
         assert!(matches!(refused, CallError::Refused(refusal) if refusal == elsewhere), "also over the wire");
-        assert_eq!(to_a.call(request(1), TIMEOUT).await.unwrap(), Ensured::Ready(vec![theirs]));
+        let state = to_a.call(request(1), TIMEOUT).await.unwrap();
+        assert!(matches!(state, calls::FetchState::Ended(Ensured::Ready(nodes)) if nodes == [theirs]));
     }
 }

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     core::scrub::Why,
     key::Key,
-    net::wire::{Purpose, Rejection, compat::answer_loop_check},
+    net::wire::{Purpose, Rejection},
     provider::{self, Body, FRESH, VALIDATION},
     route_error::RouteError,
     runtime::Shared,
@@ -37,10 +37,7 @@ pub(crate) async fn serve_peer(
     purpose: &Purpose,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Rejection> {
-    if let Some(response) = answer_loop_check(request.headers(), |chain| shared.routing.tiers.admit(key, chain)) {
-        return Ok(response);
-    }
-    let limit = shared.context.config.request_patience;
+    let limit = shared.context.config.request_timeout;
     if matches!(purpose, Purpose::Serve | Purpose::Relay { .. }) && !request.headers().contains_key(VALIDATION) {
         if let Some(parent) = removed_parent::find(shared, key)
             && let Err(error) = Box::pin(removed_parent::recheck(shared, parent)).await
@@ -78,7 +75,7 @@ fn timed_out(shared: &Arc<Shared>, key: &Key) -> Rejection {
     let shared = shared.clone();
     let key = key.clone();
     context.spawn(async move {
-        let limit = shared.context.config.request_patience;
+        let limit = shared.context.config.request_timeout;
         if let Some(provider) = &shared.context.provider
             && timeout(limit, provider.version(&key)).await.is_err()
         {

@@ -150,7 +150,7 @@ async fn handled(shared: &Shared, key: &Key, request: Request<Body>) -> Response
         Ok(message) => Request::from_parts(parts, message),
         Err(error) => return provider::refusal(StatusCode::BAD_REQUEST, error.to_string()),
     };
-    let timeout = shared.context.config.request_patience;
+    let timeout = shared.context.config.request_timeout;
     let answer = tokio::time::timeout(timeout, shared.context.handlers.answer(key, message)).await;
     let late = |_| provider::refusal(StatusCode::GATEWAY_TIMEOUT, format!("the handler timed out after {timeout:?}"));
     answer.unwrap_or_else(late)
@@ -303,7 +303,7 @@ mod tests {
     async fn fetching(key: &Key) -> (Node, watch::Sender<bool>, CancellationToken) {
         let (end, ends) = watch::channel(false);
         let dropped = CancellationToken::new();
-        let config = NodeConfig { stalled_fetch_patience: Duration::from_millis(100), ..config(1) };
+        let config = NodeConfig { fetch_stall_timeout: Duration::from_millis(100), ..config(1) };
         let [node] = nodes(config, [Stalled { ends, dropped: dropped.clone() }]).await;
         let first = wait_for(node.shared(), key);
         let runs = async {

@@ -6,16 +6,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use http::{StatusCode, request::Parts};
+use http::request::Parts;
 use tokio::time::timeout;
 
 use crate::{
-    core::membership::Capability,
     key::{Key, NodeName},
-    net::{
-        CallError,
-        wire::{Purpose, calls::LoopCheck, compat},
-    },
+    net::wire::calls::LoopCheck,
     provider::tier::{Chain, LowerTier},
     route_error::RouteError,
     runtime::Shared,
@@ -50,11 +46,5 @@ async fn check_at(shared: &Shared, key: &Key, chain: &Chain, node: NodeName) -> 
 
 async fn ask(shared: &Shared, key: &Key, chain: &Chain, node: &NodeName) -> Option<bool> {
     let peer = shared.peers.peer(node).await.ok()?;
-    match peer.call(LoopCheck { key: key.clone(), chain: chain.clone() }, TIMEOUT).await {
-        Err(CallError::Unknown) if shared.lookup.view.load().supports(node, Capability::LOOP_CHECKS) => {
-            let response = peer.exchange(key, Purpose::Serve, compat::loop_check(chain)).await.ok()?;
-            Some(response.status() == StatusCode::LOOP_DETECTED)
-        }
-        is_loop => is_loop.ok(),
-    }
+    peer.call(LoopCheck { key: key.clone(), chain: chain.clone() }, TIMEOUT).await.ok()
 }

@@ -48,7 +48,7 @@ pub(crate) fn deliver_to<'a>(
     request: Request<Body>,
 ) -> BoxFuture<'a, Result<Response<Body>, Undelivered>> {
     Box::pin(async move {
-        let timeout = shared.context.config.request_patience;
+        let timeout = shared.context.config.request_timeout;
         let (parts, body) = request.into_parts();
         let may_repeat = RequestPolicy::new(None, &parts).is_idempotent;
         let request = Request::from_parts(parts, body);

@@ -22,7 +22,6 @@ use super::blocks::completeness;
 use crate::{
     core::{
         catalog::OriginAnswer,
-        membership::Capability,
         router::{StaleReason, Subject, Wait},
     },
     key::Key,
@@ -254,7 +253,9 @@ impl OriginCheck {
         {
             // An update that finds the same bytes in this response has asked the origin nothing, and reports nothing.
             shared.routing.origins.report(&shared.lookup, key, OriginAnswer::Present).await;
-            if let Ok(Ok(version)) = timeout(shared.context.config.validation_timeout, provider.version(key)).await {
+            if let Ok(Ok(version)) =
+                timeout(shared.context.config.validation_timeout_or_default(), provider.version(key)).await
+            {
                 *target = Some(version.unwrap_or_default());
             }
         }
@@ -286,7 +287,7 @@ impl OriginCheck {
     /// Asks the origin. Only its silence makes that fail, however long the answer takes.
     async fn ask_while_working(&self, call: OriginCall, clock: &SilenceClock) -> Checked {
         let began = self.now();
-        let silence_max = CHECK_TIMEOUT.max(self.shared.context.config.request_patience);
+        let silence_max = CHECK_TIMEOUT.max(self.shared.context.config.request_timeout);
         tokio::select! {
             biased;
             checked = self.ask(call) => checked,
@@ -328,8 +329,7 @@ impl OriginCheck {
 
     async fn call_provider(&self, call: OriginCall) -> (Result<Validation, UpdateError>, UpstreamAge) {
         let Self { provider, key, scope, .. } = self;
-        let is_scoped = !scope.is_all() || self.shared.lookup.view.load().all_support(Capability::SCOPES);
-        let check = match provider.scoped(key).filter(|_| is_scoped) {
+        let check = match provider.scoped(key) {
             Some(scoped) => scoped.validate_scope(key, scope),
             None => provider.validate(key),
         };

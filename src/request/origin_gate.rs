@@ -37,7 +37,7 @@ pub(super) async fn admit(shared: &Shared, key: &Key, cost: Cost) -> Result<Opti
         return Err(later(after));
     }
     if cost == Cost::Check {
-        let delay = origins.reserve(key, shared.context.config.request_patience).ok_or_else(|| later(RETRY_AFTER))?;
+        let delay = origins.reserve(key, shared.context.config.request_timeout).ok_or_else(|| later(RETRY_AFTER))?;
         tokio::time::sleep(delay).await;
         return Ok(None);
     }

@@ -31,8 +31,7 @@ pub(crate) async fn of_check(shared: &Arc<Shared>, key: &Key) -> OriginVerdict {
         match reply {
             // The timeout is that of an upstream tier, which has fallbacks of its own.
             Ok(None | Some(StaleReason::Timeout)) => return OriginVerdict::Answered,
-            // For a member of 0.5.0, the timeout that has led to this call was a failure.
-            Ok(Some(_)) | Err(CallError::Unknown) => verdict = OriginVerdict::Failed,
+            Ok(Some(_)) => verdict = OriginVerdict::Failed,
             Err(_) => {}
         }
     }
@@ -44,7 +43,7 @@ async fn ask(shared: &Arc<Shared>, key: &Key, node: &NodeName) -> Result<Option<
     if *node == shared.context.name {
         return ask_origin_here(shared, call).await.map_err(CallError::Refused);
     }
-    let reply = async { shared.peers.peer(node).await?.call(call, shared.context.config.request_patience).await };
+    let reply = async { shared.peers.peer(node).await?.call(call, shared.context.config.request_timeout).await };
     tokio::select! {
         biased;
         reply = reply => reply,

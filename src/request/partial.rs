@@ -17,7 +17,7 @@ use crate::{
     runtime::Shared,
 };
 
-/// The delay before an early response without a notification, which older nodes and most providers do not send. It lets a
+/// The delay before an early response without a notification, which most providers do not send. It lets a
 /// quick fetch respond normally, and a quick error keep its status.
 pub(super) const EARLY_DELAY: Duration = Duration::from_millis(500);
 

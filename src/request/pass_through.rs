@@ -14,7 +14,6 @@ use super::{
     stall_probe::until_lost,
 };
 use crate::{
-    core::membership::Capability,
     key::{Key, NodeName},
     provider::{
         AT_LEAST, Body, CacheOutcome, PassThrough, ServeError, ServedBy, ToHandler, Unstored, UpdateError,
@@ -78,7 +77,7 @@ pub(super) async fn after(
             Err(failure) => Err(failure.at(node, key.clone())),
         }
     };
-    let waited = shared.context.config.request_patience;
+    let waited = shared.context.config.request_timeout;
     let passed = timeout(waited, passed).await.map_err(|_| RouteError::Pending { key: key.clone(), waited })?;
     let Some((node, mut response)) = passed? else { return Ok(None) };
     response.extensions_mut().insert(ServedBy { node, outcome });
@@ -91,7 +90,7 @@ async fn relay(shared: &Arc<Shared>, key: &Key, request: Request<Bytes>) -> Opti
     let can_relay = |name: &NodeName| view.member(name).is_some_and(|it| it.state.is_alive() && !it.has_no_data());
     let first =
         shared.lookup.holders_by_preference(key).into_iter().chain(view.ring().walk(key).cloned()).find(can_relay);
-    let node = first.filter(|_| view.all_support(Capability::RELAYS)).unwrap_or_else(|| shared.context.name.clone());
+    let node = first.unwrap_or_else(|| shared.context.name.clone());
     let mut marked = request.clone();
     marked.headers_mut().insert(NO_SPACE, HeaderValue::from_static("?1"));
     let response = tokio::select! {

@@ -27,7 +27,7 @@ pub(super) async fn refetch_lost_version(shared: Arc<Shared>, key: Key, lost: Da
         pause *= 2;
         let holders = shared.lookup.holders_by_preference(&key);
         let is_being_repaired = || shared.disk.integrity.is_damaged(&key) || shared.lookup.own_claim(&key).is_some();
-        match renew(&shared, &key, &wanted, holders, shared.context.config.request_patience).await {
+        match renew(&shared, &key, &wanted, holders, shared.context.config.request_timeout).await {
             Ok(Renewed::NotHeld) if is_being_repaired() => {}
             Ok(_) => return,
             Err(error) => debug!(%key, %error, "the version of a damaged copy is not back yet"),

@@ -46,7 +46,7 @@ pub(super) async fn relay(
 ) -> Result<Response<Body>, Failure> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes();
-    // A relay of release 0.5.0 cannot say that it has not forwarded a request, so it must have a connection.
+    // A request that may not be repeated takes only a relay that has a connection.
     let relays =
         if may_repeat { relays(shared, holder).await } else { Vec::from_iter(shared.peers.find_relay(holder).await) };
     for name in relays.into_iter().take(RELAYS_MAX) {
@@ -76,7 +76,7 @@ pub(super) async fn relay(
     Err(Failure::NotSent(provider::full(body), why.to_string()))
 }
 
-/// Returns the members that may relay to `target`, best first. Older releases relay, but do not report their connections.
+/// Returns the members that may relay to `target`, best first.
 pub(super) async fn relays(shared: &Shared, target: &NodeName) -> Vec<NodeName> {
     let mut relays = ranked(shared, shared.peers.possible_relays(target));
     if relays.len() > 1

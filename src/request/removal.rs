@@ -42,7 +42,7 @@ pub(super) fn max_age(shared: &Shared, key: &Key, request: &Parts) -> Option<Dur
         Some(Lifetime::Fixed(max_age) | Lifetime::AtMost(max_age)) => Some(max_age),
         Some(Lifetime::Forever | Lifetime::Origin) | None => None,
     };
-    [Some(shared.context.config.not_found_ttl), of_copy, client_limit(request)].into_iter().flatten().min()
+    [Some(shared.context.config.not_found_ttl_or_default()), of_copy, client_limit(request)].into_iter().flatten().min()
 }
 
 /// Returns a holder's reply to the validation of a refused key.

@@ -29,7 +29,7 @@ pub(super) async fn recheck(shared: &Arc<Shared>, (parent, refusal): (Key, Refus
     let main_names = context.provider.as_ref().and_then(|provider| provider.scoped(&parent)?.main_names());
     let terms = ValidationTerms {
         scope: main_names.unwrap_or_else(Scope::all),
-        max_age: context.config.not_found_ttl,
+        max_age: context.config.not_found_ttl_or_default(),
         wait: context.wait_for(&parent),
         awaits: Awaits::Copy,
     };

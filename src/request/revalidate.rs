@@ -65,7 +65,7 @@ async fn call(
     terms: &ValidationTerms,
     node: &NodeName,
 ) -> Result<Validated, CallError> {
-    let limit = shared.context.config.request_patience;
+    let limit = shared.context.config.request_timeout;
     let call = terms.to_call(key, true);
     let reply = async {
         let peer = shared.peers.peer(node).await?;

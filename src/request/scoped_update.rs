@@ -12,7 +12,6 @@ use crate::{
         balancer::Need,
         catalog::OriginAnswer,
         events::Why,
-        membership::Capability,
         registry::{ClaimState, HolderState},
         updater::OriginAccess,
     },
@@ -26,9 +25,9 @@ use crate::{
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Returns the provider of `key` if it and all members support scopes.
+/// Returns the provider of `key` if it supports scopes.
 pub(super) fn provider<'a>(shared: &'a Shared, key: &Key) -> Option<&'a dyn Scoped> {
-    shared.context.provider.as_ref()?.scoped(key).filter(|_| shared.lookup.view.load().all_support(Capability::SCOPES))
+    shared.context.provider.as_ref()?.scoped(key)
 }
 
 /// Returns the result of an update that starts after this call. It continues if the caller leaves, so that a retry succeeds.
@@ -93,7 +92,7 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
     // The result becomes the newest version, so it must include what other holders have fetched.
     if shared.lookup.own_claim(key) == Some(HolderState::Stale) {
         let copied = ports.updater.ensure(key.clone(), OriginAccess::PeersOnly, reason);
-        let _ = timeout(shared.context.config.request_patience / 4, copied).await;
+        let _ = timeout(shared.context.config.request_timeout / 4, copied).await;
     }
     if let Some(after) = routing.origins.rate_limit(key) {
         return Err(UpdateError::Later { reason: "the origin's rate limit is reached".to_owned(), after });
@@ -124,7 +123,7 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
     };
     let (result, upstream) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(update).await;
     if context.changed() != Some(false) {
-        let source = Source::origin(&shared.context.present.borrow().upstreams, key);
+        let source = Source::origin(&shared.context.present.borrow().origin_limits, key);
         routing.counts.fetched(source, context.progress_bytes(), result.is_err());
         shared.traffic.usage.meter(key).count_fetched(context.progress_bytes());
     }

@@ -16,14 +16,14 @@ use crate::{
     runtime::Shared,
 };
 
-/// Starts a call at `node`. Returns `None` if there is no connection, or the node has release 0.4.0 or earlier.
+/// Starts a call at `node`. Returns `None` if there is no connection.
 pub(crate) async fn start(
     shared: &Shared,
     node: &NodeName,
     call: ServiceCall,
 ) -> Option<BoxStream<'static, Result<Bytes, CallError>>> {
     if *node != shared.context.name {
-        return Some(Box::pin(shared.peers.peer_unless_cut(node)).await.ok()?.call_service(call)?.boxed());
+        return Some(Box::pin(shared.peers.peer_unless_cut(node)).await.ok()?.call_service(call).boxed());
     }
     Some(match start_here(shared, call) {
         Ok(replies) => replies.map(Ok).boxed(),

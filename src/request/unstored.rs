@@ -169,7 +169,7 @@ async fn relay(
             debug!(%key, %error, "cannot relay a request");
             if matches!(&error, ServeError::Failed(cause) if matches!(cause.downcast_ref(), Some(UpdateError::NotFound)))
             {
-                let ttl = shared.context.config.not_found_ttl;
+                let ttl = shared.context.config.not_found_ttl_or_default();
                 shared.routing.origins.backoff().suspend(shared.context.uptime(), key, Query::Relay, ttl);
             }
             return None;

@@ -166,7 +166,7 @@ impl Validator {
             }
             Ok(Comparison { validation: Validation::Unknown, .. }) => {
                 // A load may be slow, but the request needs time to get the stale copy.
-                let reloaded = timeout(self.shared.context.config.request_patience / 2, self.reload(arrival, max_age));
+                let reloaded = timeout(self.shared.context.config.request_timeout / 2, self.reload(arrival, max_age));
                 reloaded.await.unwrap_or(Ok(Validated::Stale(StaleReason::Timeout)))?
             }
             Err(StaleReason::Deleted) if self.is_removal_unrecorded() => Validated::UpdateFailed(Ensured::NotFound),
@@ -288,7 +288,9 @@ impl Validator {
     }
 
     async fn version(&self) -> Result<DataVersion, Rejection> {
-        match timeout(self.shared.context.config.validation_timeout, self.provider.version(&self.key)).await {
+        match timeout(self.shared.context.config.validation_timeout_or_default(), self.provider.version(&self.key))
+            .await
+        {
             Ok(Ok(version)) => Ok(version.unwrap_or_default()),
             Ok(Err(error)) => Err(Rejection::Failed(error.to_string())),
             Err(_) => Err(Rejection::Overloaded),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{
-    config::{UpstreamLimit, of_prefix},
+    config::{OriginLimit, of_prefix},
     core::router::Nature,
     key::Key,
     provider::UpdateReason,
@@ -37,7 +37,7 @@ pub(crate) enum Source {
 
 impl Source {
     /// Labels the origin of `key` by its prefix in `limits`, which bounds the metric's cardinality.
-    pub(crate) fn origin(limits: &BTreeMap<String, UpstreamLimit>, key: &Key) -> Self {
+    pub(crate) fn origin(limits: &BTreeMap<String, OriginLimit>, key: &Key) -> Self {
         let prefix = of_prefix(limits, key).map(|(prefix, _)| prefix).filter(|prefix| !prefix.is_empty());
         Self::Origin(prefix.unwrap_or(OTHER_ORIGINS).to_owned())
     }
@@ -97,8 +97,7 @@ mod tests {
 
     #[test]
     fn only_origins_with_limits_have_names_of_their_own() {
-        let limits =
-            ["", "git.example/", "git.example/big/"].map(|prefix| (prefix.to_owned(), UpstreamLimit::default()));
+        let limits = ["", "git.example/", "git.example/big/"].map(|prefix| (prefix.to_owned(), OriginLimit::default()));
         let name = |key: &str| Source::origin(&limits.clone().into(), &Key::new(key).unwrap());
         assert_eq!(name("git.example/a"), Source::Origin("git.example/".to_owned()));
         assert_eq!(name("git.example/big/a"), Source::Origin("git.example/big/".to_owned()));

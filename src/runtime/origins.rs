@@ -57,7 +57,7 @@ impl Origins {
     pub(crate) fn new(context: Arc<Context>) -> Self {
         Self {
             backoff: Mutex::default(),
-            limits: Mutex::new(OriginLimits::new(&context.config.upstreams)),
+            limits: Mutex::new(OriginLimits::new(&context.config.origin_limits)),
             failing: Mutex::default(),
             removals: RemovalReports::new(),
             health: Mutex::default(),
@@ -280,7 +280,7 @@ impl Origins {
         let origin = self.name_of(key);
         self.backoff().record_response(now, &origin, key, Some(error));
         if matches!(error, UpdateError::NotFound | UpdateError::Forbidden(_) | UpdateError::Denied(_)) {
-            self.backoff().suspend(now, key, Query::Head, self.context.config.not_found_ttl);
+            self.backoff().suspend(now, key, Query::Head, self.context.config.not_found_ttl_or_default());
         }
     }
 
@@ -298,7 +298,12 @@ impl Origins {
     /// Records that the origin lacks `wanted`. Repeated requests do not extend the entry.
     pub(crate) fn record_lacking(&self, key: &Key, wanted: &AtLeast) {
         if !self.lacks(key, wanted) {
-            self.backoff().suspend(self.context.uptime(), key, wanted.into(), self.context.config.not_found_ttl);
+            self.backoff().suspend(
+                self.context.uptime(),
+                key,
+                wanted.into(),
+                self.context.config.not_found_ttl_or_default(),
+            );
         }
     }
 

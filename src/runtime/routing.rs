@@ -27,7 +27,7 @@ use crate::{
     util::{fair_semaphore::FairSemaphore, memory, published::Published, ttl_map::TtlMap},
 };
 
-/// Requests that wait while a fetch makes progress. Further ones wait for `request_patience` only:
+/// Requests that wait while a fetch makes progress. Further ones wait for `request_timeout` only:
 /// each takes a stream to the node that fetches, and a connection has 1,024.
 const LONG_WAITS_MAX: usize = 256;
 /// Concurrent relayed downloads, each with a spool file and perhaps a connection. Further ones wait.

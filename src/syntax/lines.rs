@@ -7,9 +7,9 @@ use super::encoding::BOM;
 /// Opening and closing quotes, including those that word processors substitute.
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// A syntax error in a rules or tokens file. Also available as [`ParseError`].
+/// A syntax error in a rules or tokens file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mistake {
+pub struct ParseError {
     /// The line number, starting at 1.
     pub line: usize,
     /// The column in characters, starting at 1.
@@ -17,9 +17,6 @@ pub struct Mistake {
     /// The error message.
     pub what: String,
 }
-
-/// The standard name of [`Mistake`].
-pub type ParseError = Mistake;
 
 impl std::error::Error for ParseError {}
 

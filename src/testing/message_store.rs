@@ -161,7 +161,7 @@ impl Suite<'_> {
         )?;
         let types = self.store.overdue_types().await?;
         let listed = types.iter().filter(|(actor, _)| actor == ACTOR).count();
-        require(listed == 1 || types.is_empty(), "`overdue_types` must list a type with a due row once")?;
+        require(listed == 1, "`overdue_types` must list a type with a due row once")?;
         let counts = [self.store.discard_many(&id, 3).await?, self.store.discard_many(&id, 3).await?];
         require(counts == [3, 2], "`discard_many` must delete the receiver's rows, up to its limit")?;
         require(self.store.discard_many(&other, 3).await? == 2, "`discard_many` must compare the receiver")

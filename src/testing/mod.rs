@@ -116,12 +116,6 @@ impl ProviderSuite {
         self
     }
 
-    /// The former name of [`ProviderSuite::timeout`].
-    #[deprecated(note = "renamed to `timeout`")]
-    pub fn patience(self, timeout: Duration) -> Self {
-        self.timeout(timeout)
-    }
-
     /// Runs the suite, and returns a violation instead of panicking.
     ///
     /// # Errors

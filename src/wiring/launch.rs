@@ -104,8 +104,7 @@ impl Plan {
         let is_previous_release = context.world.is_previous_release();
         let is_disposable = self.services.has_no_data
             && context.world.disk().is_none()
-            && matches!(self.coordination, Coordination::Gossip)
-            && !is_previous_release;
+            && matches!(self.coordination, Coordination::Gossip);
         context.services.is_hosting = (!self.services.defers_hosting).into();
         context.services.is_newcomer = (is_disposable && !seeds.is_empty()).into();
         context.services.announced = Services { is_disposable, is_previous_release, ..self.services };

@@ -35,7 +35,7 @@ use crate::{
         usage,
         watch::watch,
     },
-    provider::{self, Body, Scope, UpdateReason},
+    provider::{self, Body, UpdateReason},
     request::{
         FromObserver, age_here, ask_origin_here, backoffs,
         correct_claim::correct_claim,
@@ -81,16 +81,7 @@ impl PeerService for PeerServer {
     async fn call(&self, from: &Peer, call: Call) -> Reply {
         let shared = &self.0;
         let ports = &self.0.ports;
-        let whole = |call, may_fail_over| calls::ValidateScope { call, scope: Scope::all(), may_fail_over };
         match call {
-            Call::Ensure(calls::Ensure { key, timeout_ms, hops, ring }) => {
-                let wanted = Wanted { hops, ..Wanted::for_request(&key, timeout_ms) };
-                calls::Ensure::respond(ensured(shared, from, &wanted, ring).await)
-            }
-            Call::Create(calls::Create { key, timeout_ms, hops, ring }) => {
-                let wanted = Wanted { hops, origin: OriginAccess::Bypass, ..Wanted::for_request(&key, timeout_ms) };
-                calls::Create::respond(ensured(shared, from, &wanted, ring).await)
-            }
             Call::EnsureSparse(mut call) => {
                 call.demand.is_sparse = true;
                 calls::EnsureFor::respond(ensure_for(shared, from, call).await)
@@ -104,9 +95,6 @@ impl PeerService for PeerServer {
             Call::Renew(calls::Renew { key, at_least, timeout_ms }) => {
                 calls::Renew::respond(renew_here(shared, &key, &at_least, millis(timeout_ms)).await)
             }
-            Call::Validate(call) => validate(shared, whole(call, true), Wait::Brief, Awaits::Copy).await,
-            Call::ValidateInstead(call) => validate(shared, whole(call.0, false), Wait::Brief, Awaits::Copy).await,
-            Call::ValidateScope(call) => validate(shared, call, Wait::Brief, Awaits::Copy).await,
             Call::ValidateWaiting(calls::ValidateWaiting { call, wait }) => {
                 validate(shared, call, wait, Awaits::Copy).await
             }
@@ -131,11 +119,6 @@ impl PeerService for PeerServer {
             Call::Intend(calls::Intend { records }) => calls::Intend::respond(intend(shared, records).await),
             Call::PullCatalog(calls::PullCatalog { after }) => {
                 calls::PullCatalog::respond(ports.catalog.page_after(after).await.map(Box::new).map_err(stopping))
-            }
-            Call::Drain(call) => Reply::Drained(drain::for_older_peer(shared, call).await),
-            Call::DrainUntil(call) => {
-                let (drained, counts) = drain::for_peer(shared, call).await;
-                Reply::DrainedUntil((drained, counts.unchecked))
             }
             Call::DrainCounted(call) => Reply::DrainCounted(drain::for_peer(shared, call.0).await),
             Call::Offer(call) => calls::Offer::respond(handoff::consider(shared, call).await),
@@ -237,7 +220,7 @@ async fn validate(
     awaits: Awaits,
 ) -> Reply {
     let terms = ValidationTerms { scope, max_age: Duration::from_millis(call.max_age_ms), wait, awaits };
-    calls::Validate::respond(if may_fail_over {
+    calls::ValidateWaiting::respond(if may_fail_over {
         failover::validate(shared, &call.key, &terms).await
     } else {
         validate_here(shared, &call.key, &terms, None).await

@@ -1,4 +1,4 @@
-//! Serves split files to peers that cannot use a block map: observers, and members of earlier releases.
+//! Serves split files to observers, which cannot use a block map.
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use http::{Request, Response};
 use tracing::debug;
 
 use crate::{
-    core::membership::Capability,
     key::{Key, NodeName},
     net::wire::{Purpose, Rejection},
     provider::{Body, header_names::SPLIT, refusal},
@@ -27,11 +26,11 @@ pub(super) async fn adapt_to_peer<F: Future<Output = Result<Response<Body>, Reje
     request: Request<Body>,
     serve: impl FnOnce(Request<Body>) -> F,
 ) -> Result<Response<Body>, Rejection> {
-    let knows_blocks = shared.lookup.view.load().supports(peer, Capability::BLOCKS);
+    let knows_blocks = shared.lookup.view.load().member(peer).is_some_and(|member| !member.observer);
     let provider = shared.context.provider.as_ref().filter(|_| !knows_blocks);
     let Some(source) = provider.and_then(|provider| provider.block_source(key)) else { return serve(request).await };
     if matches!(purpose, Purpose::Export) && source.block_map(key).await.is_some() {
-        return Err(Rejection::Failed(format!("{key} is stored in blocks; upgrade {peer} to copy it")));
+        return Err(Rejection::Failed(format!("{key} is stored in blocks; {peer} is not known as a member")));
     }
     let (parts, body) = request.into_parts();
     let response = serve(Request::from_parts(parts.clone(), body)).await?;

@@ -12,9 +12,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use tempfile::NamedTempFile;
 
 use super::{
-    Dev, PATIENCE,
-    aliases::{check, effective},
-    get, program, run, text,
+    Dev, PATIENCE, get,
+    names::{check, effective},
+    program, run, text,
 };
 
 fn file(content: impl AsRef<[u8]>) -> NamedTempFile {

@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
 mod access;
-mod aliases;
 mod as_typed;
 mod exposure;
 mod help;
+mod names;
 mod private;
 mod settings;
 

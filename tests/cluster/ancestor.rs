@@ -14,7 +14,7 @@ fn value(text: &str) -> (StatusCode, String) {
 #[tokio::test]
 async fn a_key_on_disk_is_not_routable_before_its_node_starts_and_is_after() {
     let mut config = quick();
-    config.not_found_ttl = Duration::ZERO;
+    config.not_found_ttl = Some(Duration::ZERO);
     let mut cluster = Cluster::with_config(1, config).await;
     let memory = cluster.upstream.memory();
     memory.insert(key("on-disk"), "kept");

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use datad_gossip::{Client, HoldingState, IntentAck, IntentError};
+use datad_gossip::{
+    Client,
+    admin::{HoldingState, IntentAck, IntentError},
+};
 use http::StatusCode;
 
 use crate::common::{Cluster, eventually, fetch, key, name, quick};

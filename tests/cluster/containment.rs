@@ -143,7 +143,7 @@ async fn a_response_that_times_out_does_not_mark_the_copy_as_damaged() {
     moody.memory.insert(key("k"), "original");
     moody.hangs.store(true, Ordering::SeqCst);
     let (mut impatient, mut config) = (quick(), quick());
-    impatient.request_patience = std::time::Duration::from_millis(300);
+    impatient.request_timeout = std::time::Duration::from_millis(300);
     let builder = Node::builder(name("moody")).credentials(credentials.clone()).config(impatient);
     let node = builder.provider(moody.clone()).start().await.unwrap();
     config.seeds = vec![node.address().to_string()];

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use datad_gossip::{DrainError, Drained, MemberState};
+use datad_gossip::{
+    MemberState,
+    admin::{DrainError, Drained},
+};
 use http::StatusCode;
 
 use crate::common::{Cluster, eventually, fetch, key, name, quick};

@@ -1,6 +1,10 @@
 //! The explanation of why a key is where it is, and the forecast of a change of the members.
 
-use datad_gossip::{Client, Condition, Explanation, HoldingState, IntendedAction, placement::Change};
+use datad_gossip::{
+    Client,
+    admin::{Condition, Explanation, HoldingState, IntendedAction},
+    placement::Change,
+};
 
 use crate::common::{Cluster, DEADLINE, eventually, fetch, key, name, quick};
 

@@ -13,7 +13,7 @@ const HANGING: usize = 40;
 
 fn config(stalled: Duration) -> NodeConfig {
     let mut config = quick();
-    config.stalled_fetch_patience = stalled;
+    config.fetch_stall_timeout = stalled;
     config
 }
 
@@ -37,7 +37,7 @@ async fn stuck(config: NodeConfig) -> (Cluster, JoinSet<()>) {
 #[tokio::test]
 async fn keys_of_another_origin_are_served_while_forty_hang_at_one() {
     let config = config(DEADLINE);
-    let (patience, updaters) = (config.request_patience, config.updaters);
+    let (patience, updaters) = (config.request_timeout, config.updaters);
     let (cluster, _askers) = stuck(config).await;
     let mut asked = JoinSet::new();
     for number in 0..12 {
@@ -62,7 +62,7 @@ async fn keys_of_another_origin_are_served_while_forty_hang_at_one() {
 #[tokio::test]
 async fn a_fetch_that_no_request_waits_for_ends_unless_the_key_is_pinned() {
     let mut config = config(Duration::from_secs(1));
-    config.request_patience = Duration::from_secs(5);
+    config.request_timeout = Duration::from_secs(5);
     let (cluster, mut askers) = stuck(config).await;
     cluster.any().pin(&key("a/pinned"), Some(1)).await.unwrap();
     askers.shutdown().await;

@@ -8,8 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use datad_gossip::{
-    ActorKind, Client,
-    config::{NodeConfig, RefreshPolicy, UpstreamLimit},
+    Client,
+    admin::ActorKind,
+    config::{NodeConfig, OriginLimit, RefreshPolicy},
     key::Key,
     providers::Memory,
 };
@@ -166,9 +167,9 @@ async fn keys_that_change_are_refreshed_more_and_more_often() {
 async fn limits_of_an_origin_hold_and_do_not_delay_other_keys() {
     let mut config = quick();
     config.updaters = 2;
-    let (mut slow, mut rated) = (UpstreamLimit::default(), UpstreamLimit::default());
+    let (mut slow, mut rated) = (OriginLimit::default(), OriginLimit::default());
     (slow.concurrency, rated.per_second) = (Some(1), Some(10.0));
-    config.upstreams = [("slow/".to_owned(), slow), ("rated/".to_owned(), rated)].into();
+    config.origin_limits = [("slow/".to_owned(), slow), ("rated/".to_owned(), rated)].into();
     let origin = Origin::default();
     origin.held_up.send_replace(true);
     let cluster = origin.cluster(1, config).await;
@@ -195,10 +196,10 @@ async fn limits_of_an_origin_hold_and_do_not_delay_other_keys() {
 #[tokio::test]
 async fn a_request_waits_for_a_busy_origin_only_for_its_patience() {
     let mut config = quick();
-    config.request_patience = Duration::from_secs(1);
-    let mut limit = UpstreamLimit::default();
+    config.request_timeout = Duration::from_secs(1);
+    let mut limit = OriginLimit::default();
     limit.concurrency = Some(1);
-    config.upstreams = [(String::new(), limit)].into();
+    config.origin_limits = [(String::new(), limit)].into();
     let origin = Origin::default();
     origin.held_up.send_replace(true);
     let cluster = origin.cluster(1, config).await;

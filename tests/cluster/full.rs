@@ -140,7 +140,7 @@ async fn cluster_with_keys(last_copies: LastCopies) -> Cluster {
     let mut config = config(1);
     config.last_copies = last_copies;
     // A key is not given up within this time of its last use.
-    config.request_patience = Duration::from_secs(2);
+    config.request_timeout = Duration::from_secs(2);
     let cluster = Cluster::with_config(2, config).await;
     for number in 0..20 {
         let text = format!("old/{number}");

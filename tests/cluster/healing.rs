@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use datad_gossip::{ActorKind, RouteError, StartError};
+use datad_gossip::{RouteError, StartError, admin::ActorKind};
 use http::StatusCode;
 
 use crate::common::{Cluster, DEADLINE, eventually, fetch, key, name, quick};
@@ -61,7 +61,7 @@ async fn a_failing_origin_is_an_error_with_its_reason_and_a_later_request_succee
 #[tokio::test]
 async fn a_fetch_that_outlasts_the_request_goes_on() {
     let mut config = quick();
-    config.request_patience = Duration::from_millis(300);
+    config.request_timeout = Duration::from_millis(300);
     let cluster = Cluster::with_config(2, config).await;
     cluster.upstream.put("slow", "v");
     cluster.upstream.set_delay(Duration::from_millis(1_500));

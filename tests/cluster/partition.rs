@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use datad_gossip::{
-    HoldingState,
+    admin::HoldingState,
     config::NodeConfig,
     providers::{Files, FilesConfig},
 };

@@ -3,7 +3,11 @@
 
 use std::time::Duration;
 
-use datad_gossip::{Client, HoldingState, MemberState, RemoveError, config::NodeConfig};
+use datad_gossip::{
+    Client, MemberState,
+    admin::{HoldingState, RemoveError},
+    config::NodeConfig,
+};
 use http::StatusCode;
 use tokio::time::Instant;
 
@@ -102,7 +106,7 @@ async fn members_that_two_parts_removed_of_each_other_are_back_when_they_meet() 
 #[tokio::test]
 async fn a_dead_member_is_removed_by_itself_once_others_have_all_its_keys() {
     let mut config = config(1);
-    config.dead_kept = Duration::from_secs(4);
+    config.dead_member_ttl = Duration::from_secs(4);
     config.repair_delay = Duration::from_secs(1);
     let mut cluster = Cluster::with_config(3, config).await;
     for number in 0..30 {
@@ -134,7 +138,7 @@ async fn a_dead_member_is_removed_by_itself_once_others_have_all_its_keys() {
 #[tokio::test]
 async fn a_forgotten_key_does_not_keep_a_dead_member_on_the_list() {
     let mut config = config(1);
-    config.dead_kept = Duration::from_secs(3);
+    config.dead_member_ttl = Duration::from_secs(3);
     let mut cluster = Cluster::with_config(3, config).await;
     cluster.upstream.put("k", "v");
     fetch(&cluster.any(), "k").await.unwrap();

@@ -107,7 +107,12 @@ async fn start(validation_timeout: Duration) -> (Vec<Node>, Arc<Origin>) {
     let (secret, origin, mut nodes) = (ClusterKey::generate(), Arc::new(Origin::default()), Vec::<Node>::new());
     for number in 0..4 {
         let seeds = nodes.iter().map(|node| node.address().to_string()).collect();
-        let config = NodeConfig { listen: "127.0.0.1:0".parse().unwrap(), seeds, validation_timeout, ..quick() };
+        let config = NodeConfig {
+            listen: "127.0.0.1:0".parse().unwrap(),
+            seeds,
+            validation_timeout: Some(validation_timeout),
+            ..quick()
+        };
         let source = origin.clone();
         let memory = Memory::new(move |_: Key| {
             let mut state = source.state();

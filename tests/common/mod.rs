@@ -17,7 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use datad_gossip::{
-    Client, ClusterKey, Credentials, HoldingState, Node, NodeBuilder,
+    Client, ClusterKey, Credentials, Node, NodeBuilder,
+    admin::HoldingState,
     config::{NodeConfig, Profile},
     key::{Key, NodeName},
     provider::{Body, UpdateError, empty},
@@ -149,7 +150,7 @@ pub fn quick() -> NodeConfig {
         profile: Profile::local(),
         repair_delay: Duration::from_millis(1_500),
         trim_delay: Duration::from_millis(500),
-        request_patience: Duration::from_secs(20),
+        request_timeout: Duration::from_secs(20),
         ..NodeConfig::default()
     }
 }

@@ -20,7 +20,7 @@ async fn a_node_with_a_wrong_key_neither_invalidates_nor_starts_an_actor() {
     let cluster = Cluster::with_config(1, patient(), |_, node| node.in_memory::<Seat>()).await.unwrap();
     let cache = Cache::<u8, u8>::builder("numbers").loader(|key, _| async move { anyhow::Ok(Some(key)) });
     let node = cluster.builder(name("stranger")).credentials(Credentials::ClusterKey(ClusterKey::generate()));
-    let node = node.configure(|config| config.request_patience = Duration::from_secs(2));
+    let node = node.configure(|config| config.request_timeout = Duration::from_secs(2));
     let node = node.in_memory::<Seat>().cache(&cache).start().await.unwrap();
     let seat = Seat::at(&node.client(), &());
     let (invalidated, sold) = tokio::join!(cache.invalidate(&1), seat.sell());

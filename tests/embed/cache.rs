@@ -226,7 +226,7 @@ async fn loaders_may_get_other_keys_but_not_in_a_cycle() {
     static DEPTHS: OnceLock<Cache<u64, u64>> = OnceLock::new();
     // The outermost loads last as long as all 3,000 together, which is slow without optimization.
     let cache =
-        Cache::builder("depths").load_timeout(patient().request_patience).loader(|key: u64, context| async move {
+        Cache::builder("depths").load_timeout(patient().request_timeout).loader(|key: u64, context| async move {
             let next = match key {
                 0 => 0,
                 1..=4 => key % 4 + 1,

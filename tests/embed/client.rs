@@ -14,7 +14,8 @@ use crate::{
 
 #[tokio::test]
 async fn a_forget_ends_a_cached_absence() {
-    let cluster = Cluster::with_config(3, NodeConfig { not_found_ttl: Duration::from_secs(3_600), ..quick() }).await;
+    let cluster =
+        Cluster::with_config(3, NodeConfig { not_found_ttl: Some(Duration::from_secs(3_600)), ..quick() }).await;
     let client = cluster.any();
     for (text, pattern) in [("row/1", None), ("row/2", Some("row/*"))] {
         assert!(matches!(fetch(&client, text).await, Err(RouteError::NotFound { .. })));

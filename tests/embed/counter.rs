@@ -25,7 +25,7 @@ use crate::common::{key, quick};
 
 /// Settings under which a busy machine does not make nodes look dead.
 pub(crate) fn patient() -> NodeConfig {
-    let mut config = NodeConfig { request_patience: Duration::from_secs(60), ..quick() };
+    let mut config = NodeConfig { request_timeout: Duration::from_secs(60), ..quick() };
     (config.profile.phi_threshold, config.profile.idle_timeout) = (40.0, Duration::from_secs(10));
     config.profile.hedge_after = Duration::from_secs(2);
     config

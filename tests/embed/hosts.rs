@@ -151,7 +151,7 @@ async fn calls_beyond_the_limit_are_refused_until_others_are_cancelled() {
     let cluster = rooms(1, room.clone()).await;
     let caller = cluster
         .builder(name("caller"))
-        .configure(|config| config.request_patience = Duration::from_secs(600))
+        .configure(|config| config.request_timeout = Duration::from_secs(600))
         .join()
         .await
         .unwrap();

@@ -234,7 +234,7 @@ async fn an_expired_result_is_served_while_its_loader_hangs() {
     };
     let files = Files::keep(load, folder.path()).unwrap();
     let files = files.with_freshness(|_| Freshness::MaxAge(Duration::ZERO, StalePolicy::Serve));
-    let node = cluster.builder("n1").configure(|config| config.request_patience = Duration::from_secs(6));
+    let node = cluster.builder("n1").configure(|config| config.request_timeout = Duration::from_secs(6));
     let node = node.provider(Arc::new(files)).start().await.unwrap();
     for _ in 0..2 {
         assert_eq!(fetch(&node.client(), "row").await.unwrap().1, "old");

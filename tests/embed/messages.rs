@@ -8,7 +8,8 @@ use std::{
 };
 
 use datad_gossip::{
-    HoldingState, MessageError, NodeBuilder,
+    MessageError, NodeBuilder,
+    admin::HoldingState,
     config::NodeConfig,
     key::Key,
     provider::{BoxError, Handlers, Message, empty},
@@ -278,48 +279,6 @@ async fn a_holder_with_a_newer_program_answers_what_the_others_do_not_know() {
     }
 }
 
-/// The machine of a node that is not upgraded yet.
-#[derive(Debug, Default)]
-struct Behind(Machine);
-
-impl World for Behind {
-    fn bind(&self, listen: SocketAddr) -> io::Result<Socket> {
-        self.0.bind(listen)
-    }
-
-    fn disk(&self) -> Option<Arc<dyn Disk>> {
-        self.0.disk()
-    }
-
-    fn unix_ms(&self) -> u64 {
-        self.0.unix_ms()
-    }
-
-    fn seed(&self) -> u64 {
-        self.0.seed()
-    }
-
-    fn is_behind(&self) -> bool {
-        true
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_an_older_version_is_not_sent_messages() {
-    let mut cluster = Cluster::start(0).await;
-    add(&mut cluster, "new", handlers, |builder| builder).await;
-    add(&mut cluster, "old", handlers, |builder| builder.world(Arc::new(Behind::default()))).await;
-    cluster.until_whole().await;
-    cluster.upstream.put("k", "one");
-    fetch(&cluster.any(), "k").await.unwrap();
-    cluster.until_replicated("k", 2).await;
-    let client = cluster.client("new");
-    let all = client.call_all(&key("k"), count("one")).await.unwrap();
-    assert_eq!(*all[0].1.as_ref().unwrap(), 1);
-    let error = all[1].1.as_ref().unwrap_err().to_string();
-    assert!(error.contains("old: its version does not support"), "{error}");
-}
-
 /// Makes its handler misbehave.
 #[derive(Serialize, Deserialize)]
 enum Odd {
@@ -355,7 +314,7 @@ async fn odd(_: Key, odd: Odd) -> Result<String, BoxError> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handlers_and_messages_that_misbehave_harm_no_data() {
     let mut config = quick();
-    config.request_patience = Duration::from_secs(4);
+    config.request_timeout = Duration::from_secs(4);
     let cluster = three_with(config, |_, _| Handlers::new().on(odd)).await;
     cluster.upstream.put("k", "value");
     fetch(&cluster.any(), "k").await.unwrap();

@@ -264,55 +264,6 @@ async fn calls_that_wait_for_a_durable_actor_are_its_queue() {
     assert_eq!(client.app().await.actors[1].total.queued, 0);
 }
 
-/// The machine of a node that acts as release 0.5.0.
-#[derive(Debug, Default)]
-struct Previous(Machine);
-
-impl World for Previous {
-    fn bind(&self, listen: SocketAddr) -> io::Result<Socket> {
-        self.0.bind(listen)
-    }
-
-    fn disk(&self) -> Option<Arc<dyn Disk>> {
-        self.0.disk()
-    }
-
-    fn unix_ms(&self) -> u64 {
-        self.0.unix_ms()
-    }
-
-    fn seed(&self) -> u64 {
-        self.0.seed()
-    }
-
-    fn is_previous_release(&self) -> bool {
-        true
-    }
-}
-
-#[tokio::test]
-async fn a_member_of_the_previous_release_is_named_and_its_states_are_read_elsewhere() {
-    let app = App::new();
-    let setup = move |number, node| match number {
-        0 => app.add_to(node),
-        _ => app.add_to(node).world(Arc::new(Previous::default())),
-    };
-    let cluster = Cluster::with_config(2, patient(), setup).await.unwrap();
-    let client = cluster.client(0);
-    let missing = &client.app().await.missing[0];
-    assert_eq!((missing.node.as_str(), &*missing.reason), ("node-1", "older release"));
-    let mut hosts = BTreeMap::new();
-    for id in 0..30 {
-        let guest = client.durable::<Guest>(&id.to_string());
-        guest.ask(Step::Visit).await.unwrap();
-        let info = guest.inspect().await.unwrap();
-        assert!(info.state.is_some());
-        hosts.insert(info.node.unwrap(), info.is_in_memory);
-    }
-    assert_eq!(hosts, [(name("node-0"), Some(true)), (name("node-1"), None)].into());
-    assert!(client.actors("counter").ids(None).await.unwrap_err().reason.contains("node-1: it has release 0.5.0"));
-}
-
 #[tokio::test]
 async fn the_running_key_actors_of_all_nodes_are_listed_in_pages() {
     let cluster = App::new().start(2, patient()).await;
@@ -340,7 +291,7 @@ async fn the_running_key_actors_of_all_nodes_are_listed_in_pages() {
 async fn log_lines_and_errors_name_the_type_and_the_id() {
     let warnings = Warnings::collect();
     let app = App::new();
-    let cluster = app.start(1, NodeConfig { request_patience: Duration::from_secs(2), ..patient() }).await;
+    let cluster = app.start(1, NodeConfig { request_timeout: Duration::from_secs(2), ..patient() }).await;
     let client = cluster.client(0);
     let guest = client.durable::<Guest>("a/b");
     guest.ask(Step::Fail).await.unwrap_err();

@@ -8,7 +8,8 @@ use std::{
 
 use async_trait::async_trait;
 use datad_gossip::{
-    ClusterKey, Credentials, HoldingState, Node, Watched,
+    ClusterKey, Credentials, Node, Watched,
+    admin::HoldingState,
     config::NodeConfig,
     key::Key,
     provider::{Body, Ownership, Provider, ProviderError, ServeError, UpdateContext, UpdateError, WatchOwnership},
@@ -39,7 +40,7 @@ async fn a_reader_of_a_key_learns_who_has_it_and_who_dies() {
     let mut holders = cluster.client("n1").watch(&key("k")).unwrap();
     assert!(holders.next().await.unwrap().is_empty(), "the present state comes first");
     fetch(&cluster.client("n1"), "k").await.unwrap();
-    let ready = |holders: &Vec<datad_gossip::Holding>| {
+    let ready = |holders: &Vec<datad_gossip::admin::Holding>| {
         holders.iter().filter(|holding| holding.state == HoldingState::Ready).count()
     };
     let two = until(&mut holders, |holders| ready(holders) == 2).await;

@@ -65,8 +65,8 @@ async fn a_fetch_that_hangs_ends_with_the_last_request_that_waits_for_it() {
     upstream.create("org/repo", &[("file", b"content")]).await;
     upstream.set_only_protocol_0();
     upstream.let_through(10);
-    let config = QUICK.replace("request_patience = \"25s\"", "request_patience = \"4s\"");
-    let config = format!("{config}stalled_fetch_patience = \"2s\"\n");
+    let config = QUICK.replace("request_timeout = \"25s\"", "request_timeout = \"4s\"");
+    let config = format!("{config}fetch_stall_timeout = \"2s\"\n");
     let cluster = Cluster::start(1, &config, &["--git", &upstream.git_template()]).await;
     let (port, data) = (cluster.nodes[0].http, cluster.nodes[0].data.clone());
     let asking = tokio::spawn(async move { get(port, BUNDLE).await });

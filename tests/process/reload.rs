@@ -59,7 +59,7 @@ async fn new_limits_for_an_origin_let_those_go_on_who_wait_for_the_old_ones() {
         upstream.put_file(name, "x", "text/plain");
     }
     let settings = |limits: &str| format!("{QUICK}\n{limits}");
-    let strict = "[upstreams]\n\"a/\" = { per_second = 0.001 }";
+    let strict = "[origin_limits]\n\"a/\" = { per_second = 0.001 }";
     let cluster = Cluster::start(1, &settings(strict), &["--files", &upstream.files_url()]).await;
     let (node, file) = (&cluster.nodes[0], cluster.folder().join("config.toml"));
     assert_eq!(get(node.http, "/a/x").await.unwrap().status, 200);
@@ -72,7 +72,7 @@ async fn new_limits_for_an_origin_let_those_go_on_who_wait_for_the_old_ones() {
     assert!(!waits.is_finished(), "the next fetch may begin in a quarter of an hour");
     std::fs::write(&file, settings("")).unwrap();
     let answer = post(node, "/-/reload", &node.authorization()).await;
-    assert_eq!(serde_json::from_slice::<Value>(&answer.body).unwrap()["applied"], json!(["upstreams"]));
+    assert_eq!(serde_json::from_slice::<Value>(&answer.body).unwrap()["applied"], json!(["origin_limits"]));
     let answered = tokio::time::timeout(DEADLINE, waits).await.expect("the new limits hold at once");
     assert_eq!(answered.unwrap(), 200);
 }

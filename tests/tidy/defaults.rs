@@ -10,8 +10,8 @@ use crate::values::{constant, first_value, value};
 fn default_of(option: &str) -> Option<f64> {
     match option.replace('-', "_").as_str() {
         "requests_max" => Some(constant("src/gateway/builder.rs", "REQUESTS_MAX")),
-        "auth_kept" => Some(constant("src/cli/auth.rs", "KEPT")),
-        "auth_offline" => Some(constant("src/cli/auth.rs", "KEPT_OFFLINE")),
+        "auth_cache_ttl" => Some(constant("src/cli/auth.rs", "KEPT")),
+        "auth_stale_ttl" => Some(constant("src/cli/auth.rs", "KEPT_OFFLINE")),
         "git_cache_bytes" => Some(constant("src/providers/git/config.rs", "CACHE_BYTES")),
         "shutdown_timeout" => Some(datad_gossip::Node::SHUTDOWN_TIMEOUT.as_secs_f64()),
         "shutdown_delay" => Some(constant("src/cli/setup.rs", "SHUTDOWN_DELAY")),

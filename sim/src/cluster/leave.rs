@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use datad_gossip::{Drained, config::LastCopies, key::Key};
+use datad_gossip::{admin::Drained, config::LastCopies, key::Key};
 
 use super::{
     Cluster,

@@ -7,7 +7,8 @@ use std::{
 };
 
 use datad_gossip::{
-    Client, Drained, Member, MemberState, Node, Pin, StartError, Status,
+    Client, Member, MemberState, Node, StartError,
+    admin::{Drained, Pin, Status},
     key::{Key, NodeName, Zone},
 };
 use tokio::{io::DuplexStream, sync::mpsc};

@@ -16,7 +16,9 @@ use std::{
     time::Duration,
 };
 
-use datad_gossip::{ActorKind, Client, ClusterKey, MemberState, config::NodeConfig, key::NodeName, limits::Limits};
+use datad_gossip::{
+    Client, ClusterKey, MemberState, admin::ActorKind, config::NodeConfig, key::NodeName, limits::Limits,
+};
 use futures::FutureExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::sync::watch;

@@ -500,21 +500,3 @@ async fn copy(key: &Key, context: &UpdateContext) -> Result<Bytes, UpdateError> 
     }
     Err(UpdateError::Unavailable(format!("copying failed from every peer: {}", reasons.join("; "))))
 }
-
-impl Builtin {
-    /// Sets [`Habits::vouches`].
-    #[deprecated(note = "use `with`")]
-    #[must_use]
-    pub fn vouching(mut self, vouches: bool) -> Self {
-        self.habits.vouches = vouches;
-        self
-    }
-
-    /// Sets [`Habits::scan_pause`].
-    #[deprecated(note = "use `with`")]
-    #[must_use]
-    pub fn scanning(mut self, scan_pause: Duration) -> Self {
-        self.habits.scan_pause = scan_pause;
-        self
-    }
-}

@@ -173,13 +173,3 @@ fn changed(kind: &FaultKind, machines: usize) -> Option<usize> {
     let number: usize = kind.machines().first()?.strip_prefix('n')?.parse().ok()?;
     (1..=machines).contains(&number).then(|| number - 1)
 }
-
-/// Former paths of items in [`crate::data::custom`].
-pub mod own {
-    pub use crate::data::custom::Custom as Own;
-}
-
-/// Former paths of items in [`crate::data::builtin`].
-pub mod stock {
-    pub use crate::data::builtin::Builtin as Stock;
-}

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use datad_gossip::{
-    Status,
+    admin::Status,
     config::NodeConfig,
     key::{Key, NodeName},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use datad_gossip::{Event, HoldingState, key::Key};
+use datad_gossip::{Event, admin::HoldingState, key::Key};
 
 use crate::model::{CoreSeen, Violation};
 

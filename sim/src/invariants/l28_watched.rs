@@ -1,6 +1,6 @@
 //! 28: who reads what changes ends with the present state, however slow it was.
 
-use datad_gossip::HoldingState;
+use datad_gossip::admin::HoldingState;
 
 use crate::model::{CoreSeen, Violation};
 

@@ -21,7 +21,7 @@ pub fn check(
     config: &NodeConfig,
 ) -> Result<(), Violation> {
     let Running { key, began, .. } = fetch;
-    let due = (*began + config.stalled_fetch_patience).max(wanted + config.request_patience);
+    let due = (*began + config.fetch_stall_timeout).max(wanted + config.request_timeout);
     if now <= due + NOTICED {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use datad_gossip::config::UpstreamLimit;
+use datad_gossip::config::OriginLimit;
 
 use crate::model::Violation;
 
@@ -17,7 +17,7 @@ const MORE: usize = 3;
 ///
 /// # Errors
 /// There are too many.
-pub fn check(node: &str, limit: UpstreamLimit, running: usize, begun: usize) -> Result<(), Violation> {
+pub fn check(node: &str, limit: OriginLimit, running: usize, begun: usize) -> Result<(), Violation> {
     if limit.concurrency.is_some_and(|most| running >= most) {
         return Err(Violation::safety(
             6,

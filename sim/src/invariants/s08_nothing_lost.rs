@@ -2,7 +2,7 @@
 //! key may be evicted. A node that stops hands over such keys.
 
 use datad_gossip::{
-    Drained,
+    admin::Drained,
     key::{Key, NodeName},
 };
 

@@ -96,7 +96,7 @@ impl InPlace {
             return Ok(());
         }
         // Nodes may have forgotten who has been dead for longer.
-        let is_listed = |since: &Duration| *at < *since + config.dead_kept;
+        let is_listed = |since: &Duration| *at < *since + config.dead_member_ttl;
         let others = || absences.gone.iter().filter(|(gone, _)| gone != machine).map(|(_, since)| *since);
         let is_overdue = absences.gone.iter().any(|(_, since)| *at >= *since + config.repair_delay);
         let lost = others().filter(is_listed).count();
@@ -144,7 +144,7 @@ mod tests {
         let config = NodeConfig {
             repair_delay: seconds(10),
             mass_failure_pause: seconds(60),
-            dead_kept: seconds(90),
+            dead_member_ttl: seconds(90),
             ..NodeConfig::default()
         };
         in_place.check(&begun, Duration::ZERO, Absences { gone: &gone, returned: None, nodes: 5 }, &config).is_ok()

@@ -6,7 +6,7 @@ use std::{
 };
 
 use datad_gossip::{
-    HoldingState,
+    admin::HoldingState,
     key::{Key, NodeName},
 };
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use datad_gossip::{
-    Status,
+    admin::Status,
     key::{Key, NodeName},
 };
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use datad_gossip::{
-    HoldingState, Location,
+    admin::{HoldingState, Location},
     key::{Key, NodeName},
 };
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use datad_gossip::{MemberState, Status, View, config::NodeConfig, key::NodeName};
+use datad_gossip::{MemberState, View, admin::Status, config::NodeConfig, key::NodeName};
 
 use crate::model::Violation;
 

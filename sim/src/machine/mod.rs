@@ -15,8 +15,3 @@ pub mod socket;
 pub mod trap;
 pub(crate) mod wall_clock;
 pub mod world;
-
-/// Former paths of items in [`crate::model`].
-pub mod clock {
-    pub use crate::model::Clock;
-}

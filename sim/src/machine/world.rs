@@ -91,7 +91,7 @@ impl SimWorld {
         Self { disk: None, ..self }
     }
 
-    /// Sets whether the node uses the protocol and the capabilities of release 0.5.0.
+    /// Sets whether the node uses the protocol and the capabilities of release 0.7.0.
     #[must_use]
     pub fn behind(self, is_behind: bool) -> Self {
         Self { is_behind, ..self }

@@ -9,7 +9,8 @@ use std::{
 };
 
 use datad_gossip::{
-    Event, Holding, Location, Pin, Status, View,
+    Event, View,
+    admin::{Holding, Location, Pin, Status},
     key::{Key, NodeName},
 };
 
@@ -95,7 +96,7 @@ impl NodeSeen {
     /// The nodes that it considers ready holders of the key at this position of the snapshot.
     pub fn ready(&self, at: usize) -> impl Iterator<Item = &NodeName> {
         let holders = self.located[at].holders.iter();
-        holders.filter(|holding| holding.state == datad_gossip::HoldingState::Ready).map(|holding| &holding.node)
+        holders.filter(|holding| holding.state == datad_gossip::admin::HoldingState::Ready).map(|holding| &holding.node)
     }
 }
 

@@ -222,7 +222,7 @@ impl Truth {
         let Some(&lacked) = self.lacked.get(&place).filter(|at| fetched && !self.pin_expires(key, **at)) else {
             return Ok(());
         };
-        let Err(early) = s06_waits::check(name, key, now, Some(lacked + self.config.not_found_ttl)) else {
+        let Err(early) = s06_waits::check(name, key, now, Some(lacked + self.config.not_found_ttl_or_default())) else {
             return Ok(());
         };
         let first = *self.first.asked_again.entry(key.clone()).or_insert(lacked);
@@ -360,7 +360,7 @@ impl Truth {
         let begun = self.fetches.entry(machine).or_default();
         begun.retain(|at| *at + s06_limits::WINDOW > now);
         begun.push_back(now);
-        let limit = self.config.upstreams.get("").copied().unwrap_or_default();
+        let limit = self.config.origin_limits.get("").copied().unwrap_or_default();
         s06_limits::check(&self.names[machine], limit, running, begun.len() - 1)
     }
 

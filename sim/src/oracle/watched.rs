@@ -77,8 +77,8 @@ impl<'a> RunningRequest<'a> {
     fn begin(oracle: &'a Oracle, awaits_origin: bool) -> Self {
         let mut truth = oracle.truth();
         let config = &truth.config;
-        let is_explicit = config.validation_timeout != NodeConfig::default().validation_timeout;
-        let timeout = config.validation_timeout.min(config.request_patience / 3);
+        let is_explicit = config.validation_timeout.is_some();
+        let timeout = config.validation_timeout_or_default().min(config.request_timeout / 3);
         let allowed = if awaits_origin && !is_explicit { SILENCE_MAX } else { timeout };
         let deadline = truth.clock.now() + allowed.saturating_sub(TIMER_SLACK);
         Self { oracle, number: truth.origin_requests.begin(deadline), is_error: false }

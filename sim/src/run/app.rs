@@ -18,9 +18,6 @@ impl Run {
     pub(super) fn finish_app(&mut self) -> Result<(), Violation> {
         self.await_workloads()?;
         self.await_members()?;
-        if self.cluster.upgrade && self.script.app == Some(BuiltinApp::Messages) {
-            self.complete_upgrade()?;
-        }
         self.advance(self.cluster.clock.now() + SETTLING)?;
         let checks = self.cluster.deployment.iter().flat_map(|deployment| deployment.application.final_checks.clone());
         for check in checks.collect::<Vec<_>>() {
@@ -48,15 +45,6 @@ impl Run {
             return Err(Violation::liveness(12, "the nodes do not agree on their members after the faults"));
         }
         Ok(())
-    }
-
-    /// Restarts all nodes with the current release. At a host of the previous one, messages and timers wait.
-    fn complete_upgrade(&mut self) -> Result<(), Violation> {
-        self.cluster.trace.note("the upgrade is completed");
-        self.cluster.upgrade = false;
-        let machines = self.script.core().iter().map(|name| self.cluster.number(name)).collect();
-        self.faults.roll(machines);
-        self.await_members()
     }
 
     fn await_workloads(&mut self) -> Result<(), Violation> {

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use datad_gossip::{
-    Client, IntentAck, IntentError, Member, MemberState,
+    Client, Member, MemberState,
+    admin::{IntentAck, IntentError},
     key::{Key, NodeName},
     provider::{empty, full},
 };
@@ -181,9 +182,9 @@ pub fn longest(cluster: &Cluster) -> Duration {
 pub(super) fn patience(cluster: &Cluster, kind: RequestKind) -> Duration {
     let more = match kind {
         K::Update | K::HttpAtLeast | K::HttpNewest | K::HttpAwaited => 2 * cluster.config.update_timeout,
-        K::HttpIfChanged => cluster.config.request_patience,
+        K::HttpIfChanged => cluster.config.request_timeout,
         RequestKind::HttpSteady => STEADY + DEADLINE_SLACK,
         _ => Duration::ZERO,
     };
-    cluster.config.request_patience + more + DEADLINE_SLACK
+    cluster.config.request_timeout + more + DEADLINE_SLACK
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use datad_gossip::{HoldingState, key::Key};
+use datad_gossip::{admin::HoldingState, key::Key};
 
 use crate::{
     cluster::Cluster,

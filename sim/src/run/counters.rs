@@ -59,8 +59,8 @@ impl Counters {
     /// until a restart rolls them back.
     pub(super) fn program(&self, script: &Script, seed: u64) -> Program {
         let counters = self.clone();
-        let pause_max = script.node.request_patience.min(Duration::from_secs(60)) / PAUSE_SHARE;
-        self.seen().request_timeout = script.node.request_patience;
+        let pause_max = script.node.request_timeout.min(Duration::from_secs(60)) / PAUSE_SHARE;
+        self.seen().request_timeout = script.node.request_timeout;
         let first_nodes = script.cluster.nodes - script.cluster.later;
         let is_mixed = script.is_orderly() && script.cluster.later > first_nodes;
         let equip = move |machine: usize, builder: datad_gossip::NodeBuilder| {

@@ -91,6 +91,7 @@ impl Options {
 
 /// The result of a run.
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct Outcome {
     /// Its seed.
     pub seed: u64,

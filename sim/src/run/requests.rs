@@ -388,7 +388,7 @@ impl Requests {
             && !disturbed
             && self.is_smooth
         {
-            s21_answered_soon::check_end(&name, key, error, took, cluster.config.request_patience)?;
+            s21_answered_soon::check_end(&name, key, error, took, cluster.config.request_timeout)?;
         }
         if asked.kind == K::HttpStalled && !disturbed {
             s11_bounds::check_stalled(&name, key, answer, *began + CLIENT_PATIENCE)?;

@@ -44,7 +44,8 @@ impl Restarts {
             )
         };
         let delays = data.fetch_long + data.scan_pause + data.write_pause + data.remove_max;
-        let has_limits = data.disk_bytes.is_some() || !node.upstreams.is_empty() || script.network.bytes_per_second > 0;
+        let has_limits =
+            data.disk_bytes.is_some() || !node.origin_limits.is_empty() || script.network.bytes_per_second > 0;
         let is_plain = script.faults.iter().all(|fault| is_simple(&fault.kind))
             && script.sicknesses.iter().all(|sickness| sickness.kind.is_of_addresses())
             && delays.is_zero()

@@ -85,7 +85,7 @@ impl Run {
         let listed = &mut self.checks.restarts.machines[number].listed;
         listed.check(now, &view, |name| {
             let removed = &cluster.machines[cluster.number(name.as_str())].removed;
-            now >= cluster.config.dead_kept
+            now >= cluster.config.dead_member_ttl
                 || removed.lock().expect("nothing panics while it holds this lock").is_some()
         })?;
         machine.status().map_or(Ok(()), |(asked, status)| listed.check_pause(&view, asked, &status, &cluster.config))

@@ -66,11 +66,11 @@ pub(super) fn judged(script: &Script) -> Vec<Sickness> {
     let Script { cluster, node, data, faults, .. } = script;
     let are_harmless =
         faults.iter().all(|fault| matches!(fault.kind, FaultKind::Vanish { .. } | FaultKind::Change { .. }));
-    let has_limits = !node.upstreams.is_empty()
+    let has_limits = !node.origin_limits.is_empty()
         || data.disk_bytes.is_some()
         || cluster.client_new_keys > 0
         || node.update_queue < data.keys;
-    let is_quick = (data.fetch_max + data.fetch_long + data.write_pause) * FETCH_SHARE <= node.request_patience;
+    let is_quick = (data.fetch_max + data.fetch_long + data.write_pause) * FETCH_SHARE <= node.request_timeout;
     if are_harmless && is_quick && !has_limits && !script.uses_dns() { script.sicknesses.clone() } else { Vec::new() }
 }
 

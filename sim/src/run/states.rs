@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use datad_gossip::{
-    HoldingState, MemberState,
+    MemberState,
+    admin::HoldingState,
     key::{Key, NodeName},
 };
 use serde::Serialize;

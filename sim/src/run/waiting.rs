@@ -49,7 +49,7 @@ pub(super) fn judge(
     let machine = &cluster.machines[asked.machine];
     // Only a mirror that makes progress lets a request wait longer.
     if pace.resumes && !has_begun && !asked.kind.is_over_http() && machine.is_well() && machine.unwell < asked.began {
-        let patience = cluster.config.request_patience;
+        let patience = cluster.config.request_timeout;
         s09_answers::check_deadline(machine.name.as_str(), &asked.key, asked.began, now - asked.began, patience)?;
     }
     // A download continues only from another holder, and not from one that does not know of its copy.

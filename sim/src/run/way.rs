@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use datad_gossip::{
-    Client, HoldingState, MemberState,
+    Client, MemberState,
+    admin::HoldingState,
     key::{Key, NodeName},
 };
 

@@ -50,7 +50,7 @@ pub(super) fn demanded(
 /// Whether the upstream may have made a request wait that took this long: for the key itself, or for another one that had the
 /// only updater.
 pub(super) fn may_wait(cluster: &Cluster, key: &Key, took: Duration) -> bool {
-    let still = took + cluster.config.stalled_fetch_patience;
+    let still = took + cluster.config.fetch_stall_timeout;
     let has_updater = |other: &Key| cluster.data.may_hang(other, still);
     cluster.data.may_hang(key, took) || cluster.config.updaters == 1 && cluster.data.keys().iter().any(has_updater)
 }
@@ -62,8 +62,10 @@ pub(super) fn may_lack(cluster: &Cluster, asked: &Asked, took: Duration) -> bool
     // An update asks the upstream whatever a node remembers, and so does a holder that lacks a demanded version.
     let reaches_holder = asked.demanded.is_some() && !asked.is_cold && !asked.holder_gone;
     let asks_anew = matches!(kind, K::Update | K::HttpPush) || (*kind == K::HttpAtLeast && reaches_holder);
-    let memory = if asks_anew { took + RECONNECT } else { config.not_found_ttl + patience(cluster, K::Update) };
-    let is_to_come = || cluster.data.changed_since(key).is_none_or(|at| *began < at + config.not_found_ttl + ABSENCE);
+    let memory =
+        if asks_anew { took + RECONNECT } else { config.not_found_ttl_or_default() + patience(cluster, K::Update) };
+    let is_to_come =
+        || cluster.data.changed_since(key).is_none_or(|at| *began < at + config.not_found_ttl_or_default() + ABSENCE);
     cluster.data.may_lack(key, memory) || *kind == K::HttpAwaited && is_to_come()
 }
 
@@ -78,7 +80,7 @@ pub(super) fn onset(
     if answer.is_not_found() {
         return if *kind == K::Update { Onset::Since(*began) } else { Onset::Now };
     }
-    if answer.is_good() || took + EARLY < cluster.config.request_patience {
+    if answer.is_good() || took + EARLY < cluster.config.request_timeout {
         return Onset::Now;
     }
     // It has waited for nothing since the last update of its key.

@@ -309,7 +309,7 @@ mod tests {
                     script.about
                 );
             }
-            if !script.node.upstreams.is_empty() {
+            if !script.node.origin_limits.is_empty() {
                 with_upstream += 1;
                 assert!(!episodes.contains(&"hang"), "{}", script.about);
             }

@@ -270,13 +270,6 @@ pub enum Actor {
 }
 
 impl FaultKind {
-    /// The former name of [`FaultKind::name`].
-    #[deprecated(note = "renamed to `name`")]
-    #[must_use]
-    pub fn kind(&self) -> &'static str {
-        self.name()
-    }
-
     /// Drops all traffic from `node` to the other `machines`, and also the reverse unless `one_way` is set.
     pub(super) fn cut_off(node: &Name, mut machines: Vec<Name>, one_way: bool) -> Self {
         machines.retain(|other| other != node);

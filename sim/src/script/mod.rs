@@ -70,6 +70,7 @@ pub struct Script {
     /// The machines.
     pub cluster: Cluster,
     /// Settings of all nodes, as in the configuration of a real one.
+    #[serde(deserialize_with = "datad_gossip::internal::saved_config")]
     pub node: NodeConfig,
     /// Sizes and times inside all nodes.
     pub limits: Limits,
@@ -173,7 +174,7 @@ pub struct Cluster {
     pub client_new_keys: usize,
     /// The number of replicas that clients name in pins of keys; in those of patterns it is one more. 0: none.
     pub pin_replicas: usize,
-    /// Whether about half of the starts use the protocol and the capabilities of release 0.5.0.
+    /// Whether about half of the starts use the protocol and the capabilities of release 0.7.0.
     pub upgrade: bool,
     /// Whether QUIC runs without TLS, which saves time and memory with many nodes. Such a run shows nothing about
     /// certificates.
@@ -442,7 +443,8 @@ impl Script {
         const QUICK: Duration = Duration::from_millis(500);
         let Self { data, node, .. } = self;
         let is_quick = data.fetch_max <= QUICK && (data.fetch_long + data.write_pause + data.remove_max).is_zero();
-        let has_limits = !node.upstreams.is_empty() || node.repair_bytes_per_second > 0 || data.disk_bytes.is_some();
+        let has_limits =
+            !node.origin_limits.is_empty() || node.repair_bytes_per_second > 0 || data.disk_bytes.is_some();
         // Other faults that are over at once leave something behind.
         let lasts = |kind: &FaultKind| !kind.is_momentary() || matches!(kind, FaultKind::Change { .. });
         is_quick
@@ -516,14 +518,6 @@ impl Script {
             .is_some_and(|number| number > self.cluster.nodes - self.cluster.later)
     }
 }
-
-/// The former name of [`FaultKind`].
-#[deprecated(note = "renamed to `FaultKind`")]
-pub type Trouble = FaultKind;
-
-/// The former name of [`RequestKind`].
-#[deprecated(note = "renamed to `RequestKind`")]
-pub type Wish = RequestKind;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! The simulator's released flags, script settings and JSON fields still exist. The lists in this folder only grow.
+//! The simulator's released flags, script settings and JSON fields still exist. Removing one needs an upgrade step.
 
 use std::{fs, path::Path, process::Command};
 

@@ -90,7 +90,7 @@ pub(super) fn busy(parts: &Parts, Candidate { key, reason, reads }: &Candidate) 
     // A long download keeps using a key after its read was counted.
     let is_new = reads.count() <= 1 && unread <= unused + NEW_FILE && parts.disk.space.can_pass_through(key);
     let is_busy = match config.last_copies {
-        LastCopies::Evict if !parts.disk.space.has_recent_large_key() => unused < config.request_patience.max(IN_USE),
+        LastCopies::Evict if !parts.disk.space.has_recent_large_key() => unused < config.request_timeout.max(IN_USE),
         _ if is_new => unread < NEW_FILE,
         _ => unused < IN_USE,
     };

@@ -6,7 +6,6 @@ use super::Parts;
 use crate::{
     core::{
         balancer::{Backoff, DiskPressure, Outlook, PlanInput},
-        membership::Capability,
         registry::HolderState,
         updater::Ensured,
     },
@@ -82,7 +81,7 @@ impl KeyObservation {
             return is_demanded || !parts.disk.evicted().admits_replica(parts.context.uptime(), reads);
         }
         // Clients fetch a lost key if they need it, and a draining node offers its keys.
-        ready().all(|name| view.supports(name, Capability::OFFERS))
+        true
     }
 
     /// Returns the required replica count, if the key is under-replicated.

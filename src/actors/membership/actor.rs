@@ -229,8 +229,7 @@ impl State {
     /// Lets a node with actors or caches step aside, or come back.
     fn count_stalls(&mut self, now: Duration) {
         let Parts { context, lookup, .. } = &self.local_view.parts;
-        let announced = &context.services.announced;
-        if announced.ids.is_empty() || announced.is_previous_release {
+        if context.services.announced.ids.is_empty() {
             return;
         }
         let was_aside = self.stalls.is_aside();

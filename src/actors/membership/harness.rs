@@ -35,7 +35,7 @@ use super::{
 use crate::{
     config::{NodeConfig, Profile},
     core::membership::{AdvertisedState, LedgerDigest, NodeInfo, Role, Serves, SharedSettings},
-    net::wire::{GOSSIP_BYTES_MAX, REVISION, gossip},
+    net::wire::{GOSSIP_BYTES_MAX, gossip},
 };
 
 /// How long a steady cluster is measured.
@@ -104,7 +104,7 @@ impl Socket for Counter {
         counts.messages += 1;
         counts.bytes += bytes.len();
         counts.largest = counts.largest.max(bytes.len());
-        let bytes = gossip::encode(bytes.into(), REVISION);
+        let bytes = gossip::encode(bytes.into());
         counts.compressed_bytes += bytes.len();
         if let Some(letters) = self.post.boxes.lock().unwrap().get(&to) {
             let _ = letters.try_send((self.address, bytes));

@@ -1,10 +1,10 @@
-//! Removes members from the list that have been dead for `dead_kept` and have no key that the
+//! Removes members from the list that have been dead for `dead_member_ttl` and have no key that the
 //! others lack.
 //!
 //! Each node decides by its own knowledge; the removal then spreads (see
 //! `core/membership/removals.rs`), so that one decision is enough and all agree. A dead member
 //! stays on the list while only dead members have one of its keys: its ledger tells where that key
-//! can be found again. [`crate::MemberStatus`] shows this. Before this node removes a member, it
+//! can be found again. [`crate::admin::MemberStatus`] shows this. Before this node removes a member, it
 //! asks every live one what it knows of its ledger: one that has just started may not know all of
 //! it. A node that is alone removes no member.
 
@@ -25,7 +25,7 @@ use crate::{
 
 /// Maximum time between two checks. Each check walks over all known keys.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(600);
-/// The least number of checks within `dead_kept`, which may make the interval shorter.
+/// The least number of checks within `dead_member_ttl`, which may make the interval shorter.
 const CHECKS: u32 = 16;
 
 /// Schedules the checks for members to remove.
@@ -40,7 +40,7 @@ impl Reaper {
     pub(super) fn poll(&mut self, local_view: &LocalView) {
         let parts = &local_view.parts;
         let now = local_view.parts.context.uptime();
-        let kept = parts.context.config.dead_kept;
+        let kept = parts.context.config.dead_member_ttl;
         let busy = self.under_way.as_ref().is_some_and(|task| !task.is_finished());
         if busy || now < self.looked + check_interval(kept) {
             return;
@@ -79,7 +79,7 @@ async fn reap(parts: Parts, overdue: BTreeSet<NodeName>) {
     }
     for name in known.into_iter().filter(|name| !sole.contains_key(*name)) {
         if let Ok(Ok(())) = parts.membership.remove(name.clone()).await {
-            info!(member = %name, kept = ?parts.context.config.dead_kept, "removed a long-dead member; other nodes hold all its keys");
+            info!(member = %name, kept = ?parts.context.config.dead_member_ttl, "removed a long-dead member; other nodes hold all its keys");
         }
     }
     parts.gossip.irreplaceable.publish(Arc::new(sole));

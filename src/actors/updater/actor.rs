@@ -44,7 +44,7 @@ impl Actor for Updater {
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
         let flights = Flights::new(parts.context.config.update_queue);
         let rng = parts.context.rng();
-        let limits = OriginLimits::new(&parts.context.present.borrow().upstreams);
+        let limits = OriginLimits::new(&parts.context.present.borrow().origin_limits);
         *parts.routing.origins.limits() = limits;
         let lanes = Lanes::new(&parts.context.config, parts.context.world.resources());
         myself.send_interval(STALL_CHECK_INTERVAL, || Message::CheckStalls);
@@ -105,7 +105,7 @@ impl State {
             Request::Acquire { ticket, reply } => self.acquire(ticket, reply),
             Request::Release { ticket } => self.release(&ticket),
             Request::LimitsChanged => {
-                let limits = self.parts.context.present.borrow().upstreams.clone();
+                let limits = self.parts.context.present.borrow().origin_limits.clone();
                 let freed = self.parts.routing.origins.limits().replace(self.parts.context.uptime(), &limits);
                 for key in freed {
                     self.enqueue(&key);

@@ -6,7 +6,7 @@ use futures::FutureExt;
 
 use super::Parts;
 use crate::{
-    core::{membership::Capability, registry::HolderState, router::StaleReason},
+    core::{registry::HolderState, router::StaleReason},
     key::Key,
     provider::{AskedAt, Block, Provider, UpdateContext, UpdateError, silence::SilenceClock, tier::OriginCall},
     runtime::{blocks::FileChange, origin_watch::watch_fetch, origins::stale_upstream},
@@ -37,8 +37,7 @@ pub(super) fn update(
         let Some(source) = provider.block_source(&key) else { return update(context).await };
         // Only the node that asks the origin reports a replacement.
         let old = if is_refresh { source.block_map(&key).await } else { None };
-        let may_split = lookup.view.load().all_support(Capability::BLOCKS);
-        update(context.with_splitting(may_split)).await?;
+        update(context.with_splitting(true)).await?;
         let is_pinned = lookup.policy.pinned(&key).is_some();
         let new = if is_pinned || is_refresh { source.block_map(&key).await } else { None };
         if is_refresh && old.is_none() && new.is_some() {

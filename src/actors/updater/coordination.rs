@@ -56,7 +56,7 @@ pub(super) async fn let_others_finish(parts: &Parts, key: &Key, others: Others) 
     };
     tokio::pin!(ended);
     let mut seen = None;
-    while tokio::time::timeout(parts.context.config.request_patience, &mut ended).await.is_err() {
+    while tokio::time::timeout(parts.context.config.request_timeout, &mut ended).await.is_err() {
         let bytes = progress_elsewhere(parts, key).await;
         if bytes == seen {
             debug!(%key, "another node's fetch has stalled; no longer waiting for it");
@@ -113,7 +113,7 @@ pub(super) async fn has_the_newest(parts: &Parts, key: &Key, peers: &[NodeName])
     let seems_newest = async || {
         let all = peers.iter().chain([&parts.context.name]).cloned().collect();
         let versions = parts.registry.versions(key.clone(), all).await;
-        // Older releases report no versions.
+        // A provider need not report versions.
         let are_known = |versions: &Versions| versions.copied.is_known();
         versions.is_ok_and(|versions| are_known(&versions) && versions.peers.first() == Some(&parts.context.name))
     };
@@ -225,7 +225,7 @@ mod tests {
     async fn a_node_does_not_ask_the_origin_while_another_fetches_the_key_however_long_that_takes() {
         let origin = Arc::new(Origin::default());
         let mut config = config(2);
-        config.request_patience = Duration::from_millis(300);
+        config.request_timeout = Duration::from_millis(300);
         config.update_timeout = Duration::from_secs(1);
         let nodes = nodes(config, [(); 2].map(|()| Slow { origin: origin.clone(), held: AtomicBool::default() })).await;
         let key = Key::new("k").unwrap();

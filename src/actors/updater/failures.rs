@@ -102,7 +102,7 @@ pub(super) fn fail_over_repair(parts: &Parts, key: Key) {
 /// Returns the reply for `error`, and the delay before the balancer's next attempt.
 fn start_backoff(parts: &Parts, key: &Key, work: &Work, error: UpdateError, jitter: f64) -> (Ensured, Duration) {
     let now = parts.context.uptime();
-    let ttl = parts.context.config.not_found_ttl;
+    let ttl = parts.context.config.not_found_ttl_or_default();
     let is_relayed = *work == Work::Ensure { origin: OriginAccess::Cached }
         && parts.lookup.policy.pinned(key).is_none()
         && fits_nowhere(parts, key);

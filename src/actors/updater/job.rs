@@ -30,7 +30,6 @@ use crate::{
         balancer::giver,
         catalog::OriginAnswer,
         events::Why,
-        membership::Capability,
         registry::{ClaimState, HolderState, Versions},
         updater::{
             OriginAccess, PendingFetch, Work,
@@ -489,7 +488,7 @@ async fn update_once(
             .map_err(|denied| UpdateError::Forbidden(denied.to_string()))?;
     }
     let source = match peers.is_empty() {
-        true => Source::origin(&parts.context.present.borrow().upstreams, key),
+        true => Source::origin(&parts.context.present.borrow().origin_limits, key),
         false => Source::Peers(*reason),
     };
     let received = progress.bytes();
@@ -511,8 +510,7 @@ async fn update_once(
     context.may_be_partial = (*reason, &task.work)
         == (UpdateReason::Request, &Work::Ensure { origin: OriginAccess::Cached })
         && provider.scoped(key).is_some()
-        && parts.lookup.policy.pinned(key).is_none()
-        && parts.lookup.view.load().all_support(Capability::SCOPES);
+        && parts.lookup.policy.pinned(key).is_none();
     let span = if context.peers().is_empty() { trace::span!("fetch") } else { trace::span!("copy") };
     // Boxed, because each wrapper would double the size of the future.
     let running = Box::pin(blocks::update(parts, provider.clone(), key.clone(), context.clone()));

@@ -122,14 +122,14 @@ impl Local {
 
     /// Sends `get` to `peer`. Returns `None` if there is no reply.
     pub(super) async fn send_get(&self, peer: &Participant, get: &Get, batch: Option<&Batch>) -> Option<Found> {
-        if let Some(batch) = batch.filter(|_| self.is_upgraded(peer)) {
+        if let Some(batch) = batch {
             let (sender, reply) = oneshot::channel();
             batch.queues().calls.entry(peer.clone()).or_default().push((get.clone(), sender));
             if let Some(found) = reply.await.ok()? {
                 return Some(found);
             }
         }
-        self.call(peer, &get.id, get, self.shared().context.config.request_patience).await
+        self.call(peer, &get.id, get, self.shared().context.config.request_timeout).await
     }
 
     /// Runs a loader on this node.
@@ -144,7 +144,7 @@ impl Local {
 
     async fn call_for(&self, peer: Participant, queue: Queue<Option<Found>>) {
         let (gets, senders): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
-        let replies = self.call(&peer, &[], &GetMany(gets), self.shared().context.config.request_patience).await;
+        let replies = self.call(&peer, &[], &GetMany(gets), self.shared().context.config.request_timeout).await;
         for (sender, reply) in senders.into_iter().zip(replies.unwrap_or_default()) {
             let _ = sender.send(reply);
         }

@@ -39,8 +39,7 @@ pub(super) struct Entry {
 #[derive(Clone)]
 pub(super) struct Encoded {
     pub(super) bytes: Bytes,
-    /// Unknown if that node has release 0.4.0.
-    pub(super) fields: Option<Fields>,
+    pub(super) fields: Fields,
 }
 
 impl Entry {

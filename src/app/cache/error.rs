@@ -27,10 +27,4 @@ pub enum CacheError {
     /// The cache was not given to a node, or that node has stopped.
     #[error("the cache {0} has no running node; pass it to NodeBuilder::cache, and keep the node")]
     NotRunning(String),
-    /// A member has an earlier release, which cannot do this. Retry after its upgrade.
-    #[error("{node} runs a release without invalidate_all; upgrade it, or use invalidate_many")]
-    Unsupported {
-        /// That member.
-        node: NodeName,
-    },
 }

@@ -48,7 +48,7 @@ impl Local {
         }
         let was_slow = began.elapsed() > config.profile.hedge_after;
         // The rest of the request timeout lets the error reach the caller.
-        let deadline = began + config.request_patience * 3 / 4;
+        let deadline = began + config.request_timeout * 3 / 4;
         let entry = timeout_at(deadline, self.load_elsewhere(get, batch).boxed()).await.ok().flatten().ok_or(error)?;
         if was_slow {
             self.retries.hangs.send_replace(true);
@@ -60,9 +60,9 @@ impl Local {
         let context = &self.shared().context;
         let group = self.group();
         let key = ring_key(&get.id);
-        let peers = group.owners(&key).filter(|peer| peer.node != context.name && self.is_upgraded(peer));
+        let peers = group.owners(&key).filter(|peer| peer.node != context.name);
         let peers: Vec<_> = peers.take(context.config.attempts.saturating_sub(1)).collect();
-        let retry = Get { purpose: Some(Purpose::Retry), ..get.clone() };
+        let retry = Get { purpose: Purpose::Retry, ..get.clone() };
         let _running = self.retries.admit().await?;
         for peer in peers {
             let _delegated = self.home.waits.delegate(self.task_id(&get.id), peer.node.clone(), self.task_id(&get.id));

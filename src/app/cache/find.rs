@@ -27,7 +27,7 @@ pub(super) enum Role {
 /// Returns whether `entry` is recent enough for `get`.
 pub(super) fn satisfies(entry: &Entry, get: &Get) -> bool {
     let age = entry.age(Instant::now());
-    age < entry.ttl && !matches!(get.purpose, Some(Purpose::Refresh(max_age)) if age >= max_age)
+    age < entry.ttl && !matches!(get.purpose, Purpose::Refresh(max_age) if age >= max_age)
 }
 
 impl Local {
@@ -39,7 +39,7 @@ impl Local {
     ) -> BoxFuture<'a, Loaded> {
         match role {
             Role::Caller => self.fetch(get, batch).boxed(),
-            Role::Leader if get.purpose == Some(Purpose::Retry) => self.load_here(get, batch).boxed(),
+            Role::Leader if get.purpose == Purpose::Retry => self.load_here(get, batch).boxed(),
             Role::Leader => self.lead(get, batch).boxed(),
         }
     }
@@ -82,8 +82,7 @@ impl Local {
         let key = ring_key(&get.id);
         let context = &self.shared().context;
         let owners = group.owners(&key).take_while(|owner| owner.node != context.name);
-        let able = owners.filter(|owner| get.purpose == Some(Purpose::Read) || self.is_upgraded(owner));
-        let owners: Vec<_> = able.take(context.config.attempts).collect();
+        let owners: Vec<_> = owners.take(context.config.attempts).collect();
         for owner in owners {
             if let Some(loaded) = self.ask(owner, get, ticket, batch).await {
                 return Some(loaded);

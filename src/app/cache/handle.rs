@@ -139,7 +139,7 @@ impl<K: CacheKey, V: Cacheable> Cache<K, V> {
     /// Like [`Cache::invalidate`], for every key.
     ///
     /// # Errors
-    /// See [`CacheError`]. It is [unsupported](CacheError::Unsupported) while a live member of release 0.4.0 has the cache.
+    /// See [`CacheError`].
     pub async fn invalidate_all(&self) -> Result<(), CacheError> {
         self.untyped.invalidate(vec![ALL_KEYS]).await
     }

@@ -28,7 +28,7 @@ use super::{
     error::CacheError,
     key::{ALL_KEYS, KeyShape},
     local::Local,
-    messages::{CALL_BYTES_MAX, Caller, Invalidate, Round, into_calls},
+    messages::{Caller, Invalidate, Round, into_calls},
     store::Block,
 };
 use crate::{
@@ -51,7 +51,7 @@ impl Local {
             if let Some(delay) = local.shared().context.world.before(Step::Invalidation(&local.settings.name)) {
                 delay.await;
             }
-            let limit = local.shared().context.config.request_patience;
+            let limit = local.shared().context.config.request_timeout;
             let mut awaited = "the members".to_owned();
             let result = timeout(limit, local.repeat_rounds(&ids, &mut awaited)).await;
             result.map_err(|_| CacheError::Timeout(format!("{awaited} (cache {})", local.settings.name)))?
@@ -68,11 +68,6 @@ impl Local {
                 let (group, standing) = self.renew();
                 (group, standing.is_in_doubt())
             };
-            if ids == [ALL_KEYS]
-                && let Some(old) = group.participants.iter().find(|member| !self.is_upgraded(member))
-            {
-                return Err(CacheError::Unsupported { node: old.node.clone() });
-            }
             let result = if is_in_doubt {
                 Err("this node to reach its cluster again after a stall".to_owned())
             } else if let Some(reason) = self.shared().lifecycle.why_alone(&group.view) {
@@ -111,15 +106,14 @@ impl Local {
     }
 
     async fn run_round(&self, member: &Participant, ids: &[Bytes], nonce: u64, round: Round, group: &Group) -> bool {
-        let limit = self.shared().context.config.request_patience / 2;
-        let is_upgraded = self.is_upgraded(member);
-        let lists = into_calls(ids.iter().cloned(), |id| if is_upgraded { id.len() + 4 } else { CALL_BYTES_MAX });
+        let limit = self.shared().context.config.request_timeout / 2;
+        let lists = into_calls(ids.iter().cloned(), |id| id.len() + 4);
         let me = group.view.me();
         let own = group.on(me).or(group.absent_self());
         let caller = &Caller { node: me.clone(), incarnation: own.map(|own| own.incarnation) };
         let replies = lists.into_iter().map(|mut more| async move {
             let id = more.swap_remove(0);
-            let call = Invalidate { id, more, nonce, round, group: group.digest, caller: Some(caller.clone()) };
+            let call = Invalidate { id, more, nonce, round, group: group.digest, caller: caller.clone() };
             self.call(member, &call.id, &call, limit).await
         });
         join_all(replies).await.iter().all(|reply| *reply == Some(true))
@@ -134,7 +128,7 @@ impl Local {
 
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
-        let mut counts = [group.digest, group.digest_of_all].contains(&call.group) && standing.keeps_promises(&group);
+        let mut counts = call.group == group.digest && standing.keeps_promises(&group);
         // The calls of one invalidation share its nonce, and each needs a block of its own.
         let nonce_of_all = call.nonce ^ SipHasher13::new().hash(&call.id);
         let mut ids = call.more;
@@ -142,7 +136,7 @@ impl Local {
         let has_other_shape = self.has_other_shape(&ids);
         match call.round {
             Round::Block => {
-                let until = Instant::now() + self.shared().context.config.request_patience;
+                let until = Instant::now() + self.shared().context.config.request_timeout;
                 let block = Block { until, caller: call.caller };
                 for id in &ids {
                     self.store.block(id.clone(), call.nonce, block.clone());
@@ -186,7 +180,7 @@ impl Local {
     /// Ends the blocks of invalidations whose callers have died or given up.
     pub(super) fn end_abandoned_blocks(&self) {
         let now = Instant::now();
-        self.store.end_blocks(|block| now >= block.until || block.caller.as_ref().is_some_and(|it| self.is_gone(it)));
+        self.store.end_blocks(|block| now >= block.until || self.is_gone(&block.caller));
     }
 
     fn is_gone(&self, caller: &Caller) -> bool {

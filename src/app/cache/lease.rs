@@ -159,9 +159,6 @@ impl Local {
     }
 
     async fn fetch_replay(&self, peer: &Participant, learned: u64) -> Option<Replay> {
-        if !self.has_logs(peer) {
-            return None;
-        }
         let group = self.group();
         let call = Missed { from: group.on(group.view.me())?.clone(), of: peer.clone(), learned };
         self.call(peer, &[], &call, self.shared().context.config.profile.idle_timeout * REPLAY_TIMEOUTS).await?
@@ -192,6 +189,6 @@ impl Local {
         }
         self.store.remove(keys);
         // That peer has finished or repeated its invalidations without this node.
-        self.store.end_blocks(|block| block.caller.as_ref().is_some_and(|caller| caller.node == peer.node));
+        self.store.end_blocks(|block| block.caller.node == peer.node);
     }
 }

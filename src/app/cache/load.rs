@@ -34,7 +34,7 @@ impl Local {
     /// Calls `loader` once, and returns a result for each of `gets`, unless its answer is [unknown](Answer::Unknown).
     pub(super) async fn run_loader(&self, loader: &Loader, gets: &[Get]) -> Vec<Option<Loaded>> {
         let shared = self.shared();
-        let request_timeout = shared.context.config.request_patience;
+        let request_timeout = shared.context.config.request_timeout;
         let Ok(slot) = timeout(request_timeout, self.slots.acquire()).await else {
             let reason = format!("timed out waiting for one of max_concurrent_loads {}", self.subject(&gets[0]));
             return vec![Some(Err(self.failure(&gets[0], 0, reason))); gets.len()];

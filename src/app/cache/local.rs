@@ -35,7 +35,7 @@ use crate::{
         deadlock::{self, TaskId},
     },
     core::{
-        membership::{Capability, ServiceId, View},
+        membership::{ServiceId, View},
         router::RetryBudget,
         services::{CacheUsage, Group, Participant, Standing, statistics::Failures},
     },
@@ -193,17 +193,6 @@ impl Local {
 
     pub(super) fn usable(&self, id: &[u8]) -> Option<Entry> {
         self.store.get(id).filter(|entry| self.is_usable(entry))
-    }
-
-    /// Returns whether `peer` has a later release than 0.4.0.
-    pub(super) fn is_upgraded(&self, peer: &Participant) -> bool {
-        self.shared().lookup.view.load().supports(&peer.node, Capability::BATCHES)
-    }
-
-    /// Returns whether `peer` has a later release than 0.5.0.
-    pub(super) fn has_logs(&self, peer: &Participant) -> bool {
-        let view = self.shared().lookup.view.load();
-        view.supports(view.me(), Capability::KEY_LOGS) && view.supports(&peer.node, Capability::KEY_LOGS)
     }
 
     /// Adds the weight to a new entry.

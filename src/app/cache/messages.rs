@@ -24,9 +24,7 @@ pub(super) struct Get {
     pub(super) id: Bytes,
     /// The loader's argument.
     pub(super) key: Bytes,
-    /// Release 0.4.0 has none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) purpose: Option<Purpose>,
+    pub(super) purpose: Purpose,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +44,7 @@ pub(super) struct GetMany(pub(super) Vec<Get>);
 #[derive(Serialize, Deserialize)]
 pub(super) struct Peek {
     pub(super) id: Bytes,
-    /// Whether the sender reads [`Details`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Always true. Otherwise release 0.7.0 replies without [`Details`].
     pub(super) details: bool,
 }
 
@@ -59,8 +56,7 @@ pub(super) enum Found {
         value: Option<Bytes>,
         age: Duration,
         group: u64,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        details: Option<Details>,
+        details: Details,
     },
     /// The loader has failed.
     Failed {
@@ -72,7 +68,7 @@ pub(super) enum Found {
     Nothing,
 }
 
-/// What release 0.4.0 does not know of an entry.
+/// The rest of a [`Found::Entry`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Details {
@@ -111,16 +107,14 @@ pub(super) struct PeekMany {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Invalidate {
     pub(super) id: Bytes,
-    /// Further keys. Release 0.4.0 would ignore them.
+    /// Further keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) more: Vec<Bytes>,
     /// Tells concurrent invalidations of a key apart.
     pub(super) nonce: u64,
     pub(super) round: Round,
     pub(super) group: u64,
-    /// Release 0.5.0 sends none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) caller: Option<Caller>,
+    pub(super) caller: Caller,
 }
 
 /// The node that runs an invalidation.
@@ -143,7 +137,7 @@ pub(super) enum Round {
 pub(super) struct Compare {
     pub(super) from: Participant,
     pub(super) missed: u64,
-    /// Asks the receiver to count no invalidation that skips the sender, for this long. Release 0.5.0 ignores it.
+    /// Asks the receiver to count no invalidation that skips the sender, for this long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) promise: Option<Duration>,
     pub(super) group: u64,
@@ -161,7 +155,7 @@ impl Found {
     /// Returns an upper bound of its encoded size.
     pub(super) fn size_bytes(&self) -> usize {
         let content = match self {
-            Self::Entry { value: Some(value), details: Some(details), .. } => {
+            Self::Entry { value: Some(value), details, .. } => {
                 value.len() + details.fields.as_ref().map_or(0, Fields::size_bytes)
             }
             Self::Failed { reason, .. } => reason.len(),
@@ -243,7 +237,7 @@ mod tests {
         let id = || Bytes::from("k");
         let node = || NodeName::new("n").unwrap();
         let from = Participant { node: node(), incarnation: 1, version: 2 };
-        let pinned: [(Bytes, &[u8]); 15] = [
+        let pinned: [(Bytes, &[u8]); 14] = [
             (encode(&ReplicateMany { ids: vec![id()], from: node() }), b"\xa2cids\x81Akdfroman"),
             (encode(&PeekMany { ids: vec![id()], group: 1 }), b"\xa2cids\x81Akegroup\x01"),
             (encode(&Caller { node: node(), incarnation: Some(1) }), b"\xa2dnodeankincarnation\x01"),
@@ -256,25 +250,24 @@ mod tests {
                 b"\x82\xa2eup_to\x01dkeys\xa1dKeys\x81AkcAll",
             ),
             (
-                encode(&GetMany(vec![Get { id: id(), key: id(), purpose: Some(Purpose::Retry) }])),
+                encode(&GetMany(vec![Get { id: id(), key: id(), purpose: Purpose::Retry }])),
                 b"\x81\xa3bidAkckeyAkgpurposeeRetry",
             ),
             (
                 encode(&Details { is_fallback: true, ..Details::default() }),
                 b"\xa3ffields\xf6kis_fallback\xf5gtook_us\xf6",
             ),
-            (encode(&Get { id: id(), key: id(), purpose: None }), b"\xa2bidAkckeyAk"),
-            (encode(&Peek { id: id(), details: false }), b"\xa1bidAk"),
+            (encode(&Peek { id: id(), details: true }), b"\xa2bidAkgdetails\xf5"),
             (encode(&Replicate { id: id(), from: node() }), b"\xa2bidAkdfroman"),
             (encode(&(Found::Loading, Found::Nothing, Round::Unblock)), b"\x83gLoadinggNothinggUnblock"),
             (encode(&Found::Failed { node: node(), reason: "r".into() }), b"\xa1fFailed\xa2dnodeanfreasonar"),
             (
-                encode(&Found::Entry { value: None, age: Duration::new(1, 2), group: 3, details: None }),
-                b"\xa1eEntry\xa3evalue\xf6cage\xa2dsecs\x01enanos\x02egroup\x03",
+                encode(&Found::Entry { value: None, age: Duration::new(1, 2), group: 3, details: Details::default() }),
+                b"\xa1eEntry\xa4evalue\xf6cage\xa2dsecs\x01enanos\x02egroup\x03gdetails\xa2ffields\xf6gtook_us\xf6",
             ),
             (
-                encode(&Invalidate { id: id(), more: Vec::new(), nonce: 1, round: Round::Block, group: 2, caller: None }),
-                b"\xa4bidAkenonce\x01eroundeBlockegroup\x02",
+                encode(&Invalidate { id: id(), more: Vec::new(), nonce: 1, round: Round::Block, group: 2, caller: Caller { node: node(), incarnation: None } }),
+                b"\xa5bidAkenonce\x01eroundeBlockegroup\x02fcaller\xa2dnodeankincarnation\xf6",
             ),
             (
                 encode(&Compare { from, missed: 3, promise: None, group: 4 }),

@@ -95,7 +95,7 @@ impl Local {
             (leader.unwrap_or_else(|| context.name.clone()), task)
         };
         let watched = pin!(deadlock::watch(self.shared(), loader, read));
-        let found = timeout(context.config.request_patience, slots::lend(watched));
+        let found = timeout(context.config.request_timeout, slots::lend(watched));
         let entry = match context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())? {
             Ok(found) => found.map_err(CacheError::Cycle)??,
             Err(_) => self.fallback(get).ok_or_else(|| {
@@ -171,7 +171,7 @@ impl Local {
     }
 
     fn plan(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Plan {
-        let may_use_store = has_lease && get.purpose != Some(Purpose::Retry);
+        let may_use_store = has_lease && get.purpose != Purpose::Retry;
         let held = if may_use_store { self.usable(&get.id) } else { None };
         let is_hit = held.as_ref().is_some_and(|entry| satisfies(entry, get));
         if role == Role::Caller {
@@ -207,7 +207,7 @@ impl Local {
     }
 
     fn refresh_of(&self, get: &Get) -> Get {
-        Get { purpose: Some(Purpose::Refresh(self.settings.refresh_after)), ..get.clone() }
+        Get { purpose: Purpose::Refresh(self.settings.refresh_after), ..get.clone() }
     }
 
     fn may_reload(&self, entry: &Entry) -> bool {
@@ -266,18 +266,17 @@ impl Local {
         if self.has_lease(Instant::now()) { self.usable(&get.id).map(Entry::into_fallback) } else { None }
     }
 
-    pub(super) async fn on_get(self: Arc<Self>, _: Key, mut get: Get) -> Found {
-        let Some(arrival) = self.admit(get.purpose.is_some()).await else { return Found::Nothing };
+    pub(super) async fn on_get(self: Arc<Self>, _: Key, get: Get) -> Found {
+        let Some(arrival) = self.admit().await else { return Found::Nothing };
         if !(self.loaders.understands)(&get.key, &get.id) {
             return Found::Nothing;
         }
-        get.purpose.get_or_insert(Purpose::Read);
         arrival.reply(self.read(&get, Role::Leader, true).await)
     }
 
     pub(super) async fn on_get_many(self: Arc<Self>, _: Key, GetMany(gets): GetMany) -> Vec<Option<Found>> {
         let mut replies: Vec<_> = gets.iter().map(|_| Some(Found::Nothing)).collect();
-        let Some(arrival) = self.admit(true).await else { return replies };
+        let Some(arrival) = self.admit().await else { return replies };
         let (places, gets): (Vec<usize>, Vec<Get>) =
             gets.into_iter().enumerate().filter(|(_, get)| (self.loaders.understands)(&get.key, &get.id)).unzip();
         let mut bytes = 0;
@@ -289,8 +288,8 @@ impl Local {
         replies
     }
 
-    pub(super) async fn on_peek(self: Arc<Self>, _: Key, Peek { id, details }: Peek) -> Found {
-        let Some(arrival) = self.admit(details).await else { return Found::Nothing };
+    pub(super) async fn on_peek(self: Arc<Self>, _: Key, Peek { id, .. }: Peek) -> Found {
+        let Some(arrival) = self.admit().await else { return Found::Nothing };
         if self.flights.is_running(&(self.store.ticket(&id).serial, Stage::Load)) {
             return Found::Loading;
         }
@@ -298,11 +297,11 @@ impl Local {
     }
 
     /// Returns `None` if this node may not serve peers.
-    pub(super) async fn admit(&self, reads_details: bool) -> Option<Arrival> {
+    pub(super) async fn admit(&self) -> Option<Arrival> {
         let at = Instant::now();
         loop {
             if let Some(group) = self.label(Instant::now()) {
-                return Some(Arrival { at, group, reads_details, codec: self.codec });
+                return Some(Arrival { at, group, codec: self.codec });
             }
             if !self.acquire_lease().boxed().await {
                 return None;

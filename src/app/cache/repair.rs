@@ -21,7 +21,7 @@ use tracing::{debug, warn};
 
 use super::{
     local::Local,
-    messages::{CALL_BYTES_MAX, Found, PeekMany, Replicate, ReplicateMany, into_calls},
+    messages::{CALL_BYTES_MAX, Found, PeekMany, ReplicateMany, into_calls},
 };
 use crate::{
     app::services::Retry,
@@ -32,8 +32,6 @@ use crate::{
 /// The most values in one batch, and the batches that one owner copies at once.
 const BATCH_VALUES: usize = 512;
 const CONCURRENT_BATCHES: usize = 4;
-/// The values that an owner of release 0.5.0 copies at once.
-const CONCURRENT_VALUES: usize = 16;
 /// A reply takes no further value beyond this size.
 const REPLY_BYTES: usize = 1 << 20;
 /// An owner refuses while it sees other members, which is common during a rollout.
@@ -143,10 +141,7 @@ impl Local {
 
     /// Has `owner` copy the values of `ids`. Returns those for which that has failed.
     async fn have_copied(&self, owner: Participant, ids: Vec<Bytes>, left: &AtomicUsize) -> Vec<Bytes> {
-        let takes_batches = self.has_logs(&owner);
-        let values_max = if takes_batches { BATCH_VALUES } else { 1 };
-        let concurrency = if takes_batches { CONCURRENT_BATCHES } else { CONCURRENT_VALUES };
-        let batches = into_calls(ids, |id| (id.len() + 4).max(CALL_BYTES_MAX / values_max));
+        let batches = into_calls(ids, |id| (id.len() + 4).max(CALL_BYTES_MAX / BATCH_VALUES));
         let owner = &owner;
         let copy = |batch: Vec<Bytes>| async move {
             if !self.request_copies(owner, &batch).await {
@@ -155,17 +150,14 @@ impl Local {
             left.fetch_sub(batch.len(), Relaxed);
             Vec::new()
         };
-        stream::iter(batches).map(copy).buffer_unordered(concurrency).concat().await
+        stream::iter(batches).map(copy).buffer_unordered(CONCURRENT_BATCHES).concat().await
     }
 
     async fn request_copies(&self, owner: &Participant, ids: &[Bytes]) -> bool {
         let context = &self.shared().context;
         let from = context.name.clone();
-        let limit = context.config.request_patience;
-        if self.has_logs(owner) {
-            return self.call(owner, &[], &ReplicateMany { ids: ids.to_vec(), from }, limit).await == Some(true);
-        }
-        self.call(owner, &ids[0], &Replicate { id: ids[0].clone(), from }, limit).await.is_some()
+        let limit = context.config.request_timeout;
+        self.call(owner, &[], &ReplicateMany { ids: ids.to_vec(), from }, limit).await == Some(true)
     }
 
     pub(super) async fn on_replicate_many(self: Arc<Self>, _: Key, call: ReplicateMany) -> bool {
@@ -188,7 +180,7 @@ impl Local {
         let tickets: Vec<_> = ids.iter().map(|id| self.store.ticket(id)).collect();
         let peek = PeekMany { ids: ids.to_vec(), group: self.group().digest };
         let asked = Instant::now();
-        let values = self.call(from, &[], &peek, self.shared().context.config.request_patience).await??;
+        let values = self.call(from, &[], &peek, self.shared().context.config.request_timeout).await??;
         let copied = values.len().min(ids.len());
         for (found, ticket) in values.into_iter().zip(&tickets) {
             tokio::task::coop::consume_budget().await;
@@ -198,7 +190,7 @@ impl Local {
     }
 
     pub(super) async fn on_peek_many(self: Arc<Self>, _: Key, call: PeekMany) -> Option<Vec<Found>> {
-        let arrival = self.admit(true).await.filter(|arrival| arrival.group == call.group)?;
+        let arrival = self.admit().await.filter(|arrival| arrival.group == call.group)?;
         let mut values = Vec::new();
         let mut bytes = 0;
         for id in &call.ids {

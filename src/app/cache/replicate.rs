@@ -35,7 +35,7 @@ impl Local {
         let local = self.clone();
         let copy = async move {
             let group = local.group();
-            let limit = local.shared().context.config.request_patience;
+            let limit = local.shared().context.config.request_timeout;
             if let Some(from) = group.on(&from)
                 && local.acquire_lease().await
             {

@@ -34,8 +34,7 @@ pub(super) struct Store {
 pub(super) struct Block {
     /// When it is given up.
     pub(super) until: Instant,
-    /// Unknown for release 0.5.0.
-    pub(super) caller: Option<Caller>,
+    pub(super) caller: Caller,
 }
 
 #[derive(Default)]

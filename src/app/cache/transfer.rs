@@ -18,22 +18,18 @@ use super::{
     messages::{Details, Found, NO_GROUP},
     store::Ticket,
 };
-use crate::app::encoding::value::{self, Format};
 
 /// What a node has noted when a call arrived.
 #[derive(Clone, Copy)]
 pub(super) struct Arrival {
     pub(super) at: Instant,
     pub(super) group: u64,
-    pub(super) reads_details: bool,
     pub(super) codec: ValueCodec,
 }
 
 impl Arrival {
     pub(super) fn reply(self, loaded: Loaded) -> Found {
         match loaded {
-            // Release 0.4.0 would keep it for the cache's own lifetime.
-            Ok(entry) if entry.has_own_ttl && !self.reads_details => Found::Nothing,
             Ok(entry) => self.export(&entry).unwrap_or(Found::Nothing),
             Err(CacheError::Loader { node, reason }) => Found::Failed { node, reason },
             Err(_) => Found::Nothing,
@@ -45,14 +41,14 @@ impl Arrival {
             (Some(original), _) => Some(original.clone()),
             (None, Some(value)) => {
                 let bytes = (self.codec.encode_in)(entry.format, value).ok()?;
-                Some(Encoded { bytes, fields: Some((self.codec.fields)(value)) })
+                Some(Encoded { bytes, fields: (self.codec.fields)(value) })
             }
             (None, None) => None,
         };
         let (value, fields) = encoded.map(|encoded| (encoded.bytes, encoded.fields)).unzip();
         let now = Instant::now();
         let details = Details {
-            fields: fields.flatten(),
+            fields,
             ttl: entry.has_own_ttl.then_some(entry.ttl),
             is_fallback: entry.is_fallback,
             took_us: Some((now - self.at).as_micros() as u64),
@@ -61,7 +57,7 @@ impl Arrival {
             value,
             age: entry.age(now),
             group: if entry.is_foreign { NO_GROUP } else { self.group },
-            details: self.reads_details.then_some(details),
+            details,
         })
     }
 }
@@ -71,8 +67,11 @@ impl Local {
     /// met a member that knows of an invalidation.
     pub(super) fn accept(&self, found: Found, asked: Instant, ticket: Option<&Ticket<'_>>) -> Option<Entry> {
         let Found::Entry { value: bytes, age, group, details } = found else { return None };
-        let Details { fields, ttl, is_fallback, took_us } = details.unwrap_or_default();
-        let decoded = bytes.clone().map(|bytes| decode(&self.codec, Encoded { bytes, fields })).transpose();
+        let Details { fields, ttl, is_fallback, took_us } = details;
+        let decoded = bytes
+            .clone()
+            .map(|bytes| decode(&self.codec, Encoded { bytes, fields: fields.unwrap_or_default() }))
+            .transpose();
         let decoded = decoded.inspect_err(|error| debug!(cache = self.settings.name, error, "a peer has another type"));
         let (value, original) = decoded.ok()?.unzip();
         let in_transit = took_us.map(|took| asked.elapsed().saturating_sub(Duration::from_micros(took)));
@@ -96,19 +95,9 @@ impl Local {
 /// Returns the value, and its encoding if this node's type cannot reproduce that.
 fn decode(codec: &ValueCodec, encoded: Encoded) -> Result<(Value, Option<Encoded>), String> {
     let value = (codec.decode)(&encoded.bytes)?;
-    let (is_complete, is_same) = match &encoded.fields {
-        Some(theirs) => {
-            let ours = (codec.fields)(&value);
-            (theirs.include(&ours), *theirs == ours)
-        }
-        None => {
-            let format = Format::of(&encoded.bytes).unwrap_or(Format::Cbor);
-            let ours = (codec.encode_in)(format, &value)?;
-            (value::contains(&encoded.bytes, &ours), ours == encoded.bytes)
-        }
-    };
-    if !is_complete {
+    let ours = (codec.fields)(&value);
+    if !encoded.fields.include(&ours) {
         return Err("its value lacks a field".to_owned());
     }
-    Ok((value, (!is_same).then_some(encoded)))
+    Ok((value, (encoded.fields != ours).then_some(encoded)))
 }

@@ -139,7 +139,7 @@ impl UntypedCache {
 }
 
 fn request(id: &KeyId, key: Bytes) -> Get {
-    Get { id: id.to_bytes(), key, purpose: Some(Purpose::Read) }
+    Get { id: id.to_bytes(), key, purpose: Purpose::Read }
 }
 
 /// Keeps a durable handler that passes `error` on from recording it for an idempotency key.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     app::{
-        key_actors::{Admission, Order, Outcome, Outcomes, Payload, Terms, Wishes, only},
+        key_actors::{Admission, Order, Outcome, Outcomes, Payload},
         services::{isolated, meter::MeteredCall, spans},
     },
     client::Barrier,
@@ -44,20 +44,11 @@ struct Arrival {
 
 impl Host {
     pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order) -> Outcomes {
-        let mut idempotency_key = None;
         let is_read = matches!(order, Order::Read(..));
-        let (request, terms, confirms) = match order {
-            Order::Ask(request) => (request, None, false),
-            Order::Deliver(request) => (request, None, true),
-            Order::Call(terms, request) | Order::Read(terms, request) => (request, Some(terms), terms.confirms),
-            Order::Once(terms, key, request) => {
-                idempotency_key = Some(key);
-                (request, Some(terms), terms.confirms)
-            }
-            Order::GiveUp(_) => return only(Ok(Outcome::GaveUp(None))),
-            Order::TakeOver(_) => return only(Ok(Outcome::TakenOver)),
+        let (terms, idempotency_key, request) = match order {
+            Order::Call(terms, request) | Order::Read(terms, request) => (terms, None, request),
+            Order::Once(terms, key, request) => (terms, Some(key), request),
         };
-        let wishes = Wishes { id: terms.map(|terms| terms.id), confirms };
         let intake = self.intake.clone();
         let own_key = key.clone();
         let mut call = self.meter.begin_call(key.clone());
@@ -69,7 +60,7 @@ impl Host {
                     let outcome = async { Ok(count(call, response.await.map_err(|_| "the node has stopped")?)) };
                     Admission::Taken { handled: handled.map(drop).boxed(), outcome: outcome.boxed() }
                 }
-                Err(refusal) => match self.refuse(refusal, terms) {
+                Err(refusal) => match self.refuse(refusal) {
                     Some(result) => Admission::Refused(Ok(count(call, Response { result, should_repeat: false }))),
                     None => {
                         call.skip();
@@ -78,7 +69,7 @@ impl Host {
                 },
             }
         };
-        intake.answer(key, wishes, admission.instrument(span).boxed())
+        intake.answer(key, terms, admission.instrument(span).boxed())
     }
 
     /// Waits for the call's turn, and [starts](super::host::InUse::start) its handler.
@@ -133,15 +124,13 @@ impl Host {
     }
 
     /// Returns the result of a call that does not run, or `None` if its caller should look for another host.
-    fn refuse(&self, refusal: Refusal, terms: Option<Terms>) -> Option<Result<ReplyLine, DurableError>> {
+    fn refuse(&self, refusal: Refusal) -> Option<Result<ReplyLine, DurableError>> {
         let group = self.group();
         let me = group.view.me();
-        // Release 0.5.0 would send the call here again.
-        let is_routed_around = terms.is_some() && group.respects_stores;
         let reason = match refusal {
             Refusal::Elsewhere => return None,
-            Refusal::Unfit(Unfit::Rejected) if is_routed_around => return None,
-            Refusal::Unfit(Unfit::Failing(_)) if is_routed_around && group.has_other_working_store() => return None,
+            Refusal::Unfit(Unfit::Rejected) => return None,
+            Refusal::Unfit(Unfit::Failing(_)) if group.has_other_working_store() => return None,
             Refusal::Recorded(result) => return Some(result),
             Refusal::Unfit(unfit) => unfit.describe(me),
             Refusal::NotApplied(reason) => reason,

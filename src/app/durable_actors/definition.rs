@@ -10,8 +10,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
 
 use super::{
     id_check::Address,
@@ -180,7 +180,7 @@ impl Context {
         });
         // Only the last part can have a NUL character.
         let parts = [self.outbox().type_name(), self.key.as_str(), request_id, step];
-        hex::encode(&Sha256::digest(parts.join("\0"))[..16])
+        hex::encode(&digest(&SHA256, parts.join("\0").as_bytes()).as_ref()[..16])
     }
 
     /// Marks `error` as one that a retry can cure, as in `.map_err(|error| context.temporary(error))?`. If the call then fails with it,

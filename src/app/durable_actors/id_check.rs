@@ -112,7 +112,7 @@ impl IdCheck {
     /// Asks a host, unless the shape has passed. Hosts of release 0.7.0 cannot tell.
     pub(super) async fn at_host(&self, client: &Client, protocol: &'static Protocol, key: &Key) -> Result<(), IdError> {
         let shared = client.shared();
-        let deadline = Instant::now() + shared.context.config.request_patience;
+        let deadline = Instant::now() + shared.context.config.request_timeout;
         let service = protocol.service_id();
         let mut retry = Retry::default();
         while !self.has_passed(client, protocol) {

@@ -25,7 +25,7 @@ use crate::{
     },
     client::Client,
     core::{
-        membership::{Capability, ServiceId},
+        membership::ServiceId,
         services::{
             Group,
             change::{MessageId, QueueId},
@@ -191,20 +191,13 @@ impl DurableActors {
         Box::pin(async move {
             let shared = self.client.shared();
             let service = ServiceId { name: format!("actor/{}", self.name), version: 1 };
-            let limit = shared.context.config.request_patience / 2;
+            let limit = shared.context.config.request_timeout / 2;
             let began = Instant::now();
             let mut retry = Retry::default();
             loop {
                 let group = Group::new(self.client.view(), &service);
-                let host = group.hosts(&key).find(|node| group.view.supports(node, Capability::MESSAGES));
-                let failure = match (host, &group.host_without_messages) {
-                    // Both came with the same release.
-                    (Some(node), _)
-                        if C::METHOD == DiscardMany::METHOD && !group.view.supports(node, Capability::WATCHES) =>
-                    {
-                        return Err(self.error(format!("its host {node} runs release 0.6.0; finish the upgrade")));
-                    }
-                    (Some(node), _) => {
+                let failure = match group.hosts(&key).next() {
+                    Some(node) => {
                         let to = Address { node, service: &service.name, version: service.version };
                         match calls::send(shared, to, &key, &call, limit, WhenFull::Wait).await {
                             Ok(reply) => return reply.map_err(|reason| self.error(reason)),
@@ -215,11 +208,10 @@ impl DurableActors {
                             Err(error) => format!("{node}: {error}"),
                         }
                     }
-                    (None, Some(old)) => return Err(self.error(Unreachable::OldHost(old.clone()))),
-                    (None, None) if group.participants.is_empty() && self.client.is_ready() => {
+                    None if group.participants.is_empty() && self.client.is_ready() => {
                         return Err(self.error(Unreachable::NoHost));
                     }
-                    (None, None) => "no node hosts the type".to_owned(),
+                    None => "no node hosts the type".to_owned(),
                 };
                 if began.elapsed() >= limit || shared.context.stop.is_cancelled() {
                     return Err(self.error(failure));

@@ -224,9 +224,6 @@ impl Monitor {
 
     /// Returns the store's extension, whether or not it has its tables.
     pub(super) fn extension(&self) -> Result<&dyn MessageStore, String> {
-        if self.shared.context.services.announced.is_previous_release {
-            return Err("this node acts as release 0.5.0".to_owned());
-        }
         self.store.messages().ok_or_else(|| "its store does not implement Store::messages".to_owned())
     }
 
@@ -513,7 +510,7 @@ impl Monitor {
 
     /// A call may need a load, the rest of a round, and its own round.
     pub(super) fn request_limit(&self) -> Duration {
-        self.shared.context.config.request_patience / 4
+        self.shared.context.config.request_timeout / 4
     }
 
     /// A check should end before the calls that wait for the store do.

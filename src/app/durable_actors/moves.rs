@@ -6,7 +6,7 @@
 //!   until all have said so, for a load  Claim     ->  every other host: "I do not run this actor"
 //! ```
 //!
-//! So a first call asks nobody while the members are stable. Hosts of release 0.5.0 know only claims, which continue beside them.
+//! So a first call asks nobody while the members are stable.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use tracing::debug;
 use super::host::{Host, Placement, Stage};
 use crate::{
     app::{
-        key_actors::{Claim, Offer, Release},
+        key_actors::Claim,
         services::{
             Retry,
             calls::{self, Address, Call, WhenFull},
@@ -26,10 +26,7 @@ use crate::{
     },
     core::{
         membership::Absence,
-        services::{
-            Group, Participant,
-            handoff::{Verdict, Vote},
-        },
+        services::{Group, Participant, handoff::Vote},
     },
     key::Key,
 };
@@ -81,7 +78,7 @@ impl Host {
     /// A member that has stepped aside may count as alive for long without keeping a connection. Nobody waits for it to get one.
     async fn lets_go(&self, rival: &Participant, key: &Key, claim: &Claim) -> bool {
         match self.call(rival, key, claim).await {
-            Some(vote) => matches!(vote, Vote::Vacant | Vote::Parked(_)),
+            Some(vote) => vote == Vote::Vacant,
             None => self.group().view.member(&rival.node).is_some_and(|member| member.is_aside()),
         }
     }
@@ -111,13 +108,6 @@ impl Host {
         }
         is_settled
     }
-
-    /// Answers a host of release 0.5.0, which hands over an empty state.
-    pub(super) async fn on_offer(self: Arc<Self>, _: Key, _: Offer) -> Verdict {
-        Verdict::Taken
-    }
-
-    pub(super) async fn on_release(self: Arc<Self>, _: Key, _: Release) {}
 
     /// Follows the changes of the hosts, for as long as the node runs.
     pub(super) async fn keep_settling(&self) {
@@ -157,7 +147,7 @@ impl Host {
             tokio::task::yield_now().await;
         }
         self.advance(placement, Stage::Swept);
-        if group.respects_stores && group.on(group.view.me()).is_some() {
+        if group.on(group.view.me()).is_some() {
             join_all(group.rivals().map(|rival| self.await_settled(rival, placement.digest))).await;
             self.advance(placement, Stage::Settled);
         }
@@ -242,7 +232,7 @@ impl Host {
     async fn call<C: Call>(&self, to: &Participant, key: &Key, call: &C) -> Option<C::Reply> {
         let service = self.settings.protocol.service_id().name;
         let address = Address { node: &to.node, service: &service, version: to.version };
-        let limit = self.shared().context.config.request_patience;
+        let limit = self.shared().context.config.request_timeout;
         let reply = calls::send(self.shared(), address, key, call, limit, WhenFull::Wait).await;
         reply.inspect_err(|error| debug!(%key, node = %to.node, call = C::METHOD, %error, "no reply")).ok()
     }

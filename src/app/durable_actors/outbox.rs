@@ -103,14 +103,6 @@ impl Sender {
 
     /// Fails unless this type may use messages, timers and idempotency keys.
     pub(super) fn check_support(&self) -> Result<(), SendError> {
-        self.check_store()?;
-        match &group(self.protocol, &self.client).host_without_messages {
-            Some(node) => Err(self.unsupported(&Unreachable::OldHost(node.clone()).to_string())),
-            None => Ok(()),
-        }
-    }
-
-    fn check_store(&self) -> Result<(), SendError> {
         self.monitor.messages().map(drop).map_err(|reason| self.unsupported(&reason))
     }
 
@@ -261,7 +253,7 @@ impl Outbox {
     }
 
     pub(super) fn cancel_all_timers(&mut self) {
-        if self.sender.check_store().is_ok() {
+        if self.sender.check_support().is_ok() {
             self.change.cancel_all_timers();
         }
     }
@@ -274,7 +266,7 @@ impl Outbox {
         let unchecked = std::mem::take(&mut self.unchecked);
         async move {
             if !change.is_empty() {
-                sender.check_store()?;
+                sender.check_support()?;
             }
             for receiver in undecided.into_values() {
                 Box::pin(sender.await_reach(receiver)).await?;

@@ -88,12 +88,8 @@ impl OldState {
     }
 
     /// Returns a state of which [`OldState::decode`] may drop any field.
-    pub(super) fn from_parts(version: u16, state: Bytes) -> Self {
-        Self { version, fields: Fields::default(), state }
-    }
-
     pub(super) fn without_fields(self) -> Self {
-        Self::from_parts(self.version, self.state)
+        Self { fields: Fields::default(), ..self }
     }
 
     /// Returns the encoded value.

@@ -144,7 +144,7 @@ impl InUse {
     async fn overdue(&self, cause: &Cause) -> String {
         let actor = self.host.name();
         let id = &self.id.id;
-        let limit = self.host.settings.handler_timeout.unwrap_or(self.host.shared().context.config.request_patience);
+        let limit = self.host.settings.handler_timeout.unwrap_or(self.host.shared().context.config.request_timeout);
         let handoff_timeout = self.host.home.handoff_timeout;
         let blocks_calls = async {
             sleep(limit).await;

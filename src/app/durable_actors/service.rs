@@ -88,9 +88,7 @@ impl Service for DurableType {
         let handlers = serve(handlers, service, &self.link, Host::on_read_state);
         let handlers = serve(handlers, service, &self.link, Host::on_poll);
         let handlers = serve(handlers, service, &self.link, Host::on_claim);
-        let handlers = serve(handlers, service, &self.link, Host::on_settled);
-        let handlers = serve(handlers, service, &self.link, Host::on_offer);
-        serve(handlers, service, &self.link, Host::on_release)
+        serve(handlers, service, &self.link, Host::on_settled)
     }
 
     fn start(self: Box<Self>, home: Home) {

@@ -245,37 +245,26 @@ pub trait MessageStore: Send + Sync {
         Ok(count)
     }
 
-    /// Returns the time. Implement this together with the three methods for attempts. With the default, a handler that kills its process
-    /// is retried at once, without end.
-    async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
-        Ok(None)
-    }
+    /// Returns the time, by which attempts are counted. With `None`, a handler that kills its process is retried at once, without end.
+    async fn now_ms(&self) -> Result<Option<u64>, BoxError>;
 
     /// If the message has the failures and the error of `attempt`: counts a failure, stores the note as its error, and makes it due after
     /// the delay. That has to outlast this process, but need not be durable. Thousands of these may come at once, so batch them.
-    async fn record_attempt(&self, _attempt: &Attempt) -> Result<(), BoxError> {
-        Ok(())
-    }
+    async fn record_attempt(&self, attempt: &Attempt) -> Result<(), BoxError>;
 
     /// If the message is still as [`record_attempt`](Self::record_attempt) has left it, restores its failures, error and due time.
-    async fn take_back_attempt(&self, _attempt: &Attempt) -> Result<(), BoxError> {
-        Ok(())
-    }
+    async fn take_back_attempt(&self, attempt: &Attempt) -> Result<(), BoxError>;
 
     /// Returns up to `limit` rows of the type `actor` whose errors start with [`Attempt::NOTE_PREFIX`], and that become due within the next
     /// `within_ms`, the latest first. Their bodies may be empty. A host calls this when it may have gained actors.
     async fn unended_attempts(
         &self,
-        _actor: &'static str,
-        _within_ms: u64,
-        _limit: usize,
-    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError> {
-        Ok(Vec::new())
-    }
+        actor: &'static str,
+        within_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(QueueId, StoredMessage)>, BoxError>;
 
     /// Returns each type that has a row with a past due time, and for how long one of those has existed and been due. Its cost must
-    /// follow only the number of types. With the default, `doctor` misses the work of a type that no node hosts.
-    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError> {
-        Ok(Vec::new())
-    }
+    /// follow only the number of types. `doctor` needs it for types that no node hosts.
+    async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError>;
 }

@@ -17,7 +17,7 @@ pub struct ActorInfo {
     pub is_durable: bool,
     /// The node that runs it, or that its next call would go to. `None` while no node hosts the type.
     pub node: Option<NodeName>,
-    /// Whether that node has it in memory. `None` if the node has not answered, or has release 0.5.0.
+    /// Whether that node has it in memory. `None` if the node has not answered.
     pub is_in_memory: Option<bool>,
     /// The calls and due messages that wait for it.
     pub queued: u64,

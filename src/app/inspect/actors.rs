@@ -20,7 +20,7 @@ use crate::{
     },
     client::Client,
     core::{
-        membership::{Capability, ServiceId},
+        membership::ServiceId,
         services::{Group, Participant, reach::Unreachable},
     },
     key::Key,
@@ -266,9 +266,6 @@ impl Actors {
     }
 
     async fn ask<C: Call>(&self, host: &Participant, key: &Key, call: &C) -> Result<C::Reply, String> {
-        if !self.client.view().supports(&host.node, Capability::MESSAGES) {
-            return Err("it has release 0.5.0 or earlier, which cannot be inspected".to_owned());
-        }
         let to = Address { node: &host.node, service: &self.service(), version: host.version };
         calls::send(self.client.shared(), to, key, call, TIMEOUT, WhenFull::Wait)
             .await

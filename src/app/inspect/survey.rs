@@ -13,7 +13,7 @@ use crate::{
     client::Client,
     core::{
         health::{Finding, diagnose_app, has_departed},
-        membership::{Capability, Member, MemberState, View},
+        membership::{Member, MemberState, View},
         services::report::AppReport,
     },
     key::{Key, NodeName},
@@ -80,7 +80,7 @@ impl Client {
         Box::pin(async move {
             let view = self.view();
             let members = Vec::from_iter(view.members().filter(|member| should_report(member)));
-            let replies = join_all(members.iter().map(|member| ask(self.shared(), &view, member).boxed())).await;
+            let replies = join_all(members.iter().map(|member| ask(self.shared(), member).boxed())).await;
             let mut survey =
                 Survey { view: view.clone(), audience, reports: BTreeMap::new(), missing: BTreeMap::new() };
             for (member, reply) in members.into_iter().zip(replies) {
@@ -105,12 +105,9 @@ fn should_report(member: &Member) -> bool {
     member.services().next().is_some() && member.state != MemberState::Left && !has_departed(member)
 }
 
-async fn ask(shared: &Arc<Shared>, view: &View, member: &Member) -> Result<AppReport, &'static str> {
+async fn ask(shared: &Arc<Shared>, member: &Member) -> Result<AppReport, &'static str> {
     if !member.state.is_alive() {
         return Err(if member.state == MemberState::Dead { "dead" } else { "stopped" });
-    }
-    if !view.supports(&member.name, Capability::MESSAGES) {
-        return Err("older release");
     }
     let to = Address { node: &member.name, service: SERVICE.0, version: SERVICE.1 };
     let key = Key::new("all").expect("it is a valid key");

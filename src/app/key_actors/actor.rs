@@ -1,6 +1,6 @@
 //! The trait that an application implements for its key actors.
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use ractor::{Actor, RpcReplyPort};
 use serde::{Serialize, de::DeserializeOwned};
@@ -59,7 +59,7 @@ pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
 }
 
 /// The start arguments of an instance.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Activation<M> {
     /// The instance's key.
@@ -71,7 +71,8 @@ pub struct Activation<M> {
     pub memory: Option<M>,
     /// The [version](KeyActor::VERSION) that wrote `memory`.
     pub memory_version: Option<u16>,
-    host: HostClient,
+    client: Client,
+    resources: Arc<http::Extensions>,
 }
 
 impl<M> Activation<M> {
@@ -83,45 +84,21 @@ impl<M> Activation<M> {
         resources: Arc<http::Extensions>,
     ) -> Self {
         let (memory, memory_version) = memory.unzip();
-        Self {
-            key,
-            fence,
-            memory,
-            memory_version,
-            host: HostClient(AssertUnwindSafe(client), AssertUnwindSafe(resources)),
-        }
+        Self { key, fence, memory, memory_version, client, resources }
     }
 
     pub(super) fn map<T>(self, convert: fn(M) -> T) -> Activation<T> {
-        let Self { key, fence, memory, memory_version, host } = self;
-        Activation { key, fence, memory: memory.map(convert), memory_version, host }
+        let Self { key, fence, memory, memory_version, client, resources } = self;
+        Activation { key, fence, memory: memory.map(convert), memory_version, client, resources }
     }
 
     /// Returns the client of the instance's node, for calls to other actors and keys.
     #[must_use]
     pub fn client(&self) -> Client {
-        self.host.0.0.clone()
+        self.client.clone()
     }
 
     pub(crate) fn context(&self) -> ActorContext {
-        ActorContext::new(self.client(), self.key.clone(), self.host.1.0.clone())
+        ActorContext::new(self.client(), self.key.clone(), self.resources.clone())
     }
 }
-
-/// Gives a client and its node's resources the traits that [`Activation`] promises. Comparisons ignore it.
-#[derive(Debug)]
-struct HostClient(AssertUnwindSafe<Client>, AssertUnwindSafe<Arc<http::Extensions>>);
-
-impl Clone for HostClient {
-    fn clone(&self) -> Self {
-        Self(AssertUnwindSafe(self.0.0.clone()), AssertUnwindSafe(self.1.0.clone()))
-    }
-}
-
-impl PartialEq for HostClient {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for HostClient {}

@@ -17,7 +17,7 @@ use crate::{
         calls::{self, Address, WhenFull},
     },
     client::{Client, MessageError, UNREADABLE},
-    core::{membership::Capability, services::Group},
+    core::services::Group,
     key::{Key, NodeName},
     net::{
         CallError,
@@ -59,11 +59,6 @@ pub(super) struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    /// Returns whether each request takes a stream, as with release 0.4.0. Only a few for each actor may then queue at the host.
-    pub(super) fn has_window(&self) -> bool {
-        !self.group.view.supports(self.node, Capability::HOSTING) && !self.group.legacy.contains(self.node)
-    }
-
     pub(super) async fn send(&self, order: Bytes) -> Sent {
         let shared = self.client.shared();
         let call = ServiceCall { path: self.protocol.orders.path(), key: self.key.clone(), body: order.clone() };
@@ -92,8 +87,7 @@ impl Delivery<'_> {
     }
 
     /// Keeps asking the host to withdraw the call `id`, which may not have arrived yet. The call's own outcome shows the result.
-    pub(super) fn withdraw(&self, id: Option<CallId>) -> BoxFuture<'_, Infallible> {
-        let Some(id) = id else { return std::future::pending().boxed() };
+    pub(super) fn withdraw(&self, id: CallId) -> BoxFuture<'_, Infallible> {
         Box::pin(async move {
             let shared = self.client.shared();
             let service = self.protocol.service_id();
@@ -108,9 +102,6 @@ impl Delivery<'_> {
     }
 
     async fn send_as_message(&self, order: Bytes) -> Sent {
-        let window = &self.client.shared().context.services.actor_requests;
-        let mut place =
-            if self.has_window() { Some(window.enter((self.protocol.name(), self.key.clone())).await) } else { None };
         if group(self.protocol, self.client).hosts(self.key).next() != Some(self.node) {
             return Ok(Ok(Outcome::Elsewhere));
         }
@@ -118,7 +109,7 @@ impl Delivery<'_> {
             self.client.stream_at(&self.protocol.orders, self.node, self.key, order, Some(ACTORS)).await?;
         while let Some(outcome) = outcomes.next().await {
             match outcome {
-                Ok(Outcome::Delivered) => drop(place.take()),
+                Ok(Outcome::Delivered) => {}
                 Ok(Outcome::Deferred) => self.deferred.notify_one(),
                 Err(MessageError::Reply { .. }) if !self.is_connected() => break,
                 outcome => return Ok(outcome.map_err(of_host)),

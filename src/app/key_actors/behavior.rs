@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use ractor::{Actor, ActorCell, SpawnErr};
 use tokio::task::JoinHandle;
@@ -15,10 +14,7 @@ use super::{
     protocol::{Protocol, decode_order},
 };
 use crate::{
-    app::encoding::{
-        round_trip::BestEncoding,
-        value::{self, Format},
-    },
+    app::encoding::{round_trip::BestEncoding, value},
     provider::{BoxError, reply_line},
 };
 
@@ -52,7 +48,6 @@ pub(super) trait Behavior: Send + Sync {
     fn send(&self, actor: &ActorCell, message: Payload) -> bool;
     fn encode_state(&self, state: Payload) -> Result<BestEncoding, String>;
     fn decode_state(&self, encoded: &[u8]) -> Result<DecodedState, String>;
-    fn state_as_json(&self, encoded: &[u8]) -> Result<Bytes, String>;
     fn merge(&self, newer: Payload, older: Payload) -> Option<Payload>;
 }
 
@@ -106,10 +101,6 @@ impl<A: KeyActor, F: Fn() -> A + Send + Sync> Behavior for F {
         let state: A::Memory = value::decode_changed(encoded)?;
         let dropped_field = value::dropped_field(encoded, &state);
         Ok(DecodedState { state: Payload::new(state), dropped_field })
-    }
-
-    fn state_as_json(&self, encoded: &[u8]) -> Result<Bytes, String> {
-        Format::Json.encode(&value::decode::<A::Memory>(encoded)?)
     }
 
     fn merge(&self, newer: Payload, older: Payload) -> Option<Payload> {

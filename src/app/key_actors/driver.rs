@@ -127,7 +127,6 @@ impl Driver {
         let permit = claims.acquire().await;
         let group = self.host.group();
         let is_blind = self.shared().lifecycle.awaits_gossip(&group.view) || self.host.may_be_skipped(&group);
-        let legacy_vote = self.host.claim_from_legacy(&group, &self.key).await;
         let rivals: Vec<&Participant> = group.rivals().collect();
         let number = self.host.claimed.fetch_add(1, Relaxed) + 1;
         let from = group.on(group.view.me()).map(|me| (me.clone(), number));
@@ -140,7 +139,7 @@ impl Driver {
         let is_host =
             self.host.place(&self.key) == Place::Here && !is_blind && self.host.group().digest == group.digest;
         let own_vote = if is_host { self.host.vacancy(&self.key) } else { Vote::Busy };
-        votes.extend([legacy_vote, own_vote]);
+        votes.push(own_vote);
         if let Some((rival, _)) = rivals.iter().zip(&votes).find(|(_, vote)| **vote == Vote::OtherVersion) {
             let name = self.name();
             let Participant { node, version, .. } = rival;
@@ -203,11 +202,7 @@ impl Driver {
         if self.entry(|entry| entry.slot.vote(false)) == Vote::Vacant {
             return;
         }
-        let verdict = if self.host.group().legacy.contains(node) {
-            self.host.push_to_legacy(node, &self.key, &handoff).await
-        } else {
-            self.call(node, version, &Offer { fence: handoff.fence }).await.unwrap_or(Verdict::Keep)
-        };
+        let verdict = self.call(node, version, &Offer { fence: handoff.fence }).await.unwrap_or(Verdict::Keep);
         drop(permit);
         if verdict == Verdict::Keep {
             // Its claim and release are on their way.
@@ -424,7 +419,7 @@ impl Driver {
             to,
             &self.key,
             call,
-            self.shared().context.config.request_patience,
+            self.shared().context.config.request_timeout,
             WhenFull::Wait,
         )
         .await;

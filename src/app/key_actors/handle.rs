@@ -52,7 +52,7 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// Sends `request` and waits for the reply, starting the actor if necessary.
     ///
     /// While the actor is busy or moving, this waits up to the [request
-    /// timeout](crate::config::NodeConfig::request_patience). A request that may have been delivered is retried only
+    /// timeout](crate::config::NodeConfig::request_timeout). A request that may have been delivered is retried only
     /// if it is [repeatable](KeyActor::REPEATABLE).
     ///
     /// The actor may still process the request after the future is dropped.

@@ -20,7 +20,6 @@ use super::{
     intake::Intake,
     policy::{InstanceCount, Policy},
     protocol::Protocol,
-    surrendered::Surrendered,
 };
 use crate::{
     app::services::{
@@ -72,7 +71,6 @@ pub(super) struct Host {
     pub(super) overdue: CancellationToken,
     silences: Mutex<Silences>,
     pub(super) offers: Semaphore,
-    pub(super) surrendered: Surrendered,
     drive: Drive,
     group: CurrentGroup,
     entries: Mutex<BTreeMap<Key, Entry>>,
@@ -114,7 +112,7 @@ impl Host {
     pub(super) fn new(home: Home, behavior: Arc<dyn Behavior>, policy: Policy, drive: Drive) -> Self {
         let config = &home.shared.context.config;
         // A claim is repeated within the time to settle.
-        let grace = home.grace_period.min((config.request_patience / 2).saturating_sub(config.profile.settle()));
+        let grace = home.grace_period.min((config.request_timeout / 2).saturating_sub(config.profile.settle()));
         let protocol = behavior.protocol();
         let group = CurrentGroup::new(&home.shared, protocol.service_id());
         Self {
@@ -138,7 +136,6 @@ impl Host {
             drive,
             claims: Semaphore::new(CONCURRENT_MOVES),
             offers: Semaphore::new(CONCURRENT_MOVES),
-            surrendered: Surrendered::default(),
             entries: Mutex::default(),
         }
     }
@@ -217,9 +214,6 @@ impl Host {
     }
 
     pub(super) fn place(&self, key: &Key) -> Place {
-        if let Some(node) = self.surrendered.to(&self.home.shared, key) {
-            return Place::At(node, self.protocol.version());
-        }
         let group = self.group();
         // Neither a claim nor an offer could succeed.
         if self.may_be_skipped(&group) {

@@ -2,22 +2,19 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{client::Client, core::membership::Capability};
+use crate::client::Client;
 
 /// # Hosting actors in memory
 impl Client {
     /// Takes this node out of hosting, or back. Its actors then move with their state, and it can still call actors. Call this from a
     /// health check, as often as you like.
     ///
-    /// The node keeps hosting a type if all others with that type are out too, or while one of them has release 0.4.0.
+    /// The node keeps hosting a type if all others with that type are out too.
     pub fn set_hosting(&self, is_hosting: bool) {
         if self.shared().context.services.is_hosting.swap(is_hosting, Relaxed) == is_hosting {
             return;
         }
         tracing::info!(is_hosting, "the application has changed whether this node hosts actors");
-        if let Some(node) = self.view().member_without(Capability::HOSTING).filter(|_| !is_hosting) {
-            tracing::warn!(%node, "this node keeps its actors until that member is upgraded");
-        }
     }
 
     /// Returns how often this node has logged that the state of key actors was lost. The death of another host with actors counts

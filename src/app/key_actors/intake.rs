@@ -13,7 +13,7 @@ use futures::{
 };
 use tokio::sync::oneshot;
 
-use super::messages::{CallId, Outcome, TOO_MANY_CALLS};
+use super::messages::{CallId, Outcome, TOO_MANY_CALLS, Terms};
 use crate::{
     key::Key,
     provider::BoxError,
@@ -44,15 +44,6 @@ pub(crate) enum Admission {
     Refused(Result<Outcome, BoxError>),
 }
 
-/// What a caller has asked for beside the reply.
-#[derive(Clone, Copy)]
-pub(crate) struct Wishes {
-    /// Set if it may withdraw the call.
-    pub(crate) id: Option<CallId>,
-    /// Whether it wants [`Outcome::Delivered`] and [`Outcome::Deferred`].
-    pub(crate) confirms: bool,
-}
-
 /// Ends the time in which a call can be withdrawn.
 struct Waiting<'a>(&'a Intake, (Key, CallId));
 
@@ -65,7 +56,7 @@ impl Intake {
     pub(crate) fn answer(
         self: Arc<Self>,
         key: Key,
-        wishes: Wishes,
+        terms: Terms,
         admission: BoxFuture<'static, Admission>,
     ) -> Outcomes {
         let outcomes = async move {
@@ -75,7 +66,7 @@ impl Intake {
             let admission = tokio::select! {
                 biased;
                 admission = admission => admission,
-                () = self.withdrawn(key, wishes.id) => return only(Ok(Outcome::Withdrawn)),
+                () = self.withdrawn(key, terms.id) => return only(Ok(Outcome::Withdrawn)),
             };
             let (handled, outcome) = match admission {
                 Admission::Taken { handled, outcome } => (handled, outcome),
@@ -85,7 +76,7 @@ impl Intake {
                 let _permit = permit;
                 self.before_reply(outcome.await).await
             };
-            if wishes.confirms { with_progress(handled, outcome.boxed()).await } else { only(outcome.await) }
+            if terms.confirms { with_progress(handled, outcome.boxed()).await } else { only(outcome.await) }
         };
         outcomes.flatten_stream().boxed()
     }
@@ -95,8 +86,7 @@ impl Intake {
         self.waiting().remove(&(key, id));
     }
 
-    async fn withdrawn(&self, key: Key, id: Option<CallId>) {
-        let Some(id) = id else { return std::future::pending().await };
+    async fn withdrawn(&self, key: Key, id: CallId) {
         let (sender, withdrawn) = oneshot::channel();
         let waiting = Waiting(self, (key, id));
         self.waiting().insert(waiting.1.clone(), sender);

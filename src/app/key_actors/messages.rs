@@ -1,7 +1,6 @@
 //! The messages to an actor's host: requests from callers, and the calls of the handoff protocol.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::payload::Payload;
 use crate::{
@@ -11,7 +10,7 @@ use crate::{
         handoff::{Verdict, Vote},
         statistics::ActorLoad,
     },
-    key::{Key, NodeName},
+    key::Key,
 };
 
 /// The start of the error for a call that a host refuses, because too many wait.
@@ -23,18 +22,10 @@ pub(super) const TOO_MANY_INSTANCES: &str = "this node runs too many actors of t
 /// The most keys in the reply to [`ListKeys`].
 pub(crate) const KEYS_LISTED: usize = 1_000;
 
-/// A JSON message under the actor type's own name. Release 0.3.0 knows the first three variants, and 0.5.0 four.
+/// A JSON message under the actor type's own name.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Order<R = Payload> {
     /// A request for the instance.
-    Ask(R),
-    /// The named node is starting an instance: stop the local one and return its state.
-    GiveUp(NodeName),
-    /// The previous host has stopped its instance and sends the state.
-    TakeOver(JsonHandoff),
-    /// Like `Ask`, but [`Outcome::Delivered`] precedes a reply that takes a while.
-    Deliver(R),
-    /// Like `Ask` or `Deliver`, for a call that can be withdrawn.
     Call(Terms, R),
     /// Like `Call`, for a durable actor and with an idempotency key.
     Once(Terms, String, R),
@@ -48,7 +39,7 @@ pub(crate) struct Terms {
     pub(crate) id: CallId,
     /// Only hosts of release 0.7.0 read it. See [`Terms::STRICT_VERSION`].
     pub(crate) version: u16,
-    /// Whether the order stands for `Deliver`.
+    /// Whether [`Outcome::Delivered`] precedes a reply that takes a while.
     pub(crate) confirms: bool,
 }
 
@@ -98,13 +89,6 @@ impl Call for ListKeys {
     const METHOD: &'static str = "keys";
 }
 
-/// An actor's state as release 0.3.0 passes it on.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct JsonHandoff {
-    pub(crate) fence: u64,
-    pub(crate) memory: Option<Value>,
-}
-
 /// The reply to an [`Order`].
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Outcome<R = Payload> {
@@ -112,10 +96,6 @@ pub(crate) enum Outcome<R = Payload> {
     Reply(R),
     /// The instance is not here, and the request can be sent again.
     Elsewhere,
-    /// To `GiveUp`: the state, if there was an instance.
-    GaveUp(Option<JsonHandoff>),
-    /// To `TakeOver`.
-    TakenOver,
     /// The request has left the queue. Another outcome follows.
     Delivered,
     /// The handler has returned without a reply, so the caller no longer waits for the mailbox. Another outcome follows.
@@ -127,10 +107,6 @@ pub(crate) enum Outcome<R = Payload> {
 impl<R> Order<R> {
     pub(crate) fn map<T>(self, convert: fn(R) -> T) -> Order<T> {
         match self {
-            Self::Ask(request) => Order::Ask(convert(request)),
-            Self::GiveUp(node) => Order::GiveUp(node),
-            Self::TakeOver(handoff) => Order::TakeOver(handoff),
-            Self::Deliver(request) => Order::Deliver(convert(request)),
             Self::Call(terms, request) => Order::Call(terms, convert(request)),
             Self::Once(terms, key, request) => Order::Once(terms, key, convert(request)),
             Self::Read(terms, request) => Order::Read(terms, convert(request)),
@@ -139,10 +115,6 @@ impl<R> Order<R> {
 
     pub(crate) fn with_borrowed_request(&self) -> Order<&R> {
         match self {
-            Self::Ask(request) => Order::Ask(request),
-            Self::GiveUp(node) => Order::GiveUp(node.clone()),
-            Self::TakeOver(handoff) => Order::TakeOver(handoff.clone()),
-            Self::Deliver(request) => Order::Deliver(request),
             Self::Call(terms, request) => Order::Call(*terms, request),
             Self::Once(terms, key, request) => Order::Once(*terms, key.clone(), request),
             Self::Read(terms, request) => Order::Read(*terms, request),
@@ -155,8 +127,6 @@ impl<R> Outcome<R> {
         match self {
             Self::Reply(reply) => Outcome::Reply(convert(reply)),
             Self::Elsewhere => Outcome::Elsewhere,
-            Self::GaveUp(handoff) => Outcome::GaveUp(handoff),
-            Self::TakenOver => Outcome::TakenOver,
             Self::Delivered => Outcome::Delivered,
             Self::Deferred => Outcome::Deferred,
             Self::Withdrawn => Outcome::Withdrawn,
@@ -170,7 +140,7 @@ pub(crate) struct Claim {
     /// The digest of the claimant's group. If it differs, the claimant may not be asking the node that has the state.
     pub(crate) group: u64,
     pub(crate) version: u16,
-    /// The claimant, and the number of this claim. Release 0.4.0 sends none, and knows no votes about silent hosts.
+    /// The claimant, and the number of this claim. A durable host sends none, and neither does one that is left out of the group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) from: Option<(Participant, u64)>,
 }
@@ -209,9 +179,6 @@ mod tests {
 
     #[test]
     fn requests_and_replies_are_pinned() {
-        let orders = [Order::Ask(7), Order::Deliver(7)];
-        let orders = orders.each_ref().map(Order::with_borrowed_request);
-        assert_eq!(serde_json::to_string(&orders).unwrap(), r#"[{"Ask":7},{"Deliver":7}]"#);
         let outcomes = [Outcome::Reply(7), Outcome::Elsewhere, Outcome::Delivered, Outcome::Deferred];
         assert_eq!(serde_json::to_string(&outcomes).unwrap(), r#"[{"Reply":7},"Elsewhere","Delivered","Deferred"]"#);
         let call = Order::Call(Terms { id: CallId(1), version: 2, confirms: true }, 7);

@@ -29,7 +29,6 @@
 //! | `hosting` | the application's switch and counters |
 //! | `report` | what operators see |
 //! | `instance` | one running actor and the queue of its callers |
-//! | `legacy`, `surrendered` | handoffs with members of release 0.3.0 |
 //!
 //! **Requests wait outside an actor's mailbox**, so a move waits for only one of them.
 
@@ -45,7 +44,6 @@ mod hosting;
 mod id;
 mod instance;
 mod intake;
-mod legacy;
 mod messages;
 mod mover;
 mod observed;
@@ -55,7 +53,6 @@ mod protocol;
 mod report;
 mod route;
 mod service;
-mod surrendered;
 mod witness;
 
 pub use self::{
@@ -67,8 +64,8 @@ pub use self::{
 pub(crate) use self::{
     attempt::{Unanswered, group},
     id::key_of,
-    intake::{Admission, Intake, Outcomes, Wishes, only},
-    messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Offer, Order, Outcome, Release, Terms, Withdraw},
+    intake::{Admission, Intake, Outcomes, only},
+    messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Order, Outcome, Withdraw},
     payload::Payload,
     policy::Policy,
     protocol::{Protocol, decode_order},

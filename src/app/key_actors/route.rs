@@ -25,7 +25,7 @@ use crate::{
     client::{Client, HandlerRun, MessageError},
     core::{
         membership::{Capability, MemberState},
-        services::{Group, reach::Unreachable},
+        services::Group,
     },
     key::{Key, NodeName},
     request::Undelivered,
@@ -75,7 +75,7 @@ impl Route<'_> {
 
     async fn ask_within_timeout(&self, request: Payload) -> Result<Payload, Unanswered> {
         let context = &self.client.shared().context;
-        let limit = context.config.request_patience;
+        let limit = context.config.request_timeout;
         let margin = if self.protocol.is_durable { WITHDRAWAL_TIME.min(limit / 5) } else { Duration::ZERO };
         let mut progress = Progress::default();
         let expiring = CancellationToken::new();
@@ -159,11 +159,7 @@ impl Route<'_> {
                 is_repeatable,
                 deferred: Notify::new(),
             };
-            if self.idempotency_key.is_some() && !group.view.supports(node, Capability::MESSAGES) {
-                let reason = Unreachable::OldHost(node.clone());
-                return Err(MessageError::NotSent(format!("{} cannot use ask_once: {reason}", self.protocol.name())));
-            }
-            let id = group.view.supports(node, Capability::WITHDRAWALS).then(|| CallId(shared.context.next_call_id()));
+            let id = CallId(shared.context.next_call_id());
             let encoded = self.protocol.encode(self.order(&delivery, id, &request))?;
             note(attempts, node, AttemptError::Timeout);
             let acted_before = std::mem::replace(&mut progress.may_have_acted, true);
@@ -192,7 +188,7 @@ impl Route<'_> {
                 }
                 Ok(Ok(_)) => note(attempts, node, AttemptError::Refused("the actor is moving".to_owned())),
                 // The node has restarted without this actor type.
-                Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) if group.legacy.is_empty() => {}
+                Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) => {}
                 Ok(Err(Unanswered { error, may_have_acted })) => {
                     progress.may_have_acted |= may_have_acted;
                     // A host reports that it has stopped, or has too many calls.
@@ -221,35 +217,29 @@ impl Route<'_> {
         is_only_host.then(|| self.client.shared().lifecycle.why_alone(&group.view))?
     }
 
-    fn order<'a>(&self, delivery: &Delivery<'_>, id: Option<CallId>, request: &'a Payload) -> Order<&'a Payload> {
-        let is_legacy = delivery.group.legacy.contains(delivery.node);
-        let confirms = delivery.has_window() || (deadlock::is_in_task() && !is_legacy);
-        let version = Terms::STRICT_VERSION;
+    fn order<'a>(&self, delivery: &Delivery<'_>, id: CallId, request: &'a Payload) -> Order<&'a Payload> {
+        let terms = Terms { id, version: Terms::STRICT_VERSION, confirms: deadlock::is_in_task() };
         let is_guarded = delivery.group.view.supports(delivery.node, Capability::GUARDS);
         if let Some(reader) = self.reader.filter(|_| !is_guarded) {
             // Release 0.7.0 takes it as any other call.
             reader.begin_change();
         }
-        match (id, self.idempotency_key) {
-            (Some(id), None) if is_guarded && self.reader.is_some() => {
-                Order::Read(Terms { id, version, confirms }, request)
-            }
-            (Some(id), Some(key)) => Order::Once(Terms { id, version, confirms }, key.to_owned(), request),
-            (Some(id), None) => Order::Call(Terms { id, version, confirms }, request),
-            (None, _) if confirms => Order::Deliver(request),
-            (None, _) => Order::Ask(request),
+        match self.idempotency_key {
+            Some(key) => Order::Once(terms, key.to_owned(), request),
+            None if is_guarded && self.reader.is_some() => Order::Read(terms, request),
+            None => Order::Call(terms, request),
         }
     }
 
     /// Sends an order once.
     ///
     /// # Errors
-    /// The call is part of a cycle. With an `id`, it has been withdrawn. One that had started keeps waiting, because another call of
+    /// The call is part of a cycle. It has been withdrawn. One that had started keeps waiting, because another call of
     /// the cycle has not.
     async fn attempt(
         &self,
         delivery: &Delivery<'_>,
-        id: Option<CallId>,
+        id: CallId,
         order: Bytes,
         expiring: &CancellationToken,
     ) -> Result<Sent, Unanswered> {
@@ -269,9 +259,6 @@ impl Route<'_> {
         let found = OnceLock::new();
         let found = &found;
         let on_cycle = |cycle: String| async move {
-            if id.is_none() {
-                return cycle;
-            }
             let _ = found.set(cycle);
             match delivery.withdraw(id).await {}
         };
@@ -306,7 +293,7 @@ pub(crate) fn check_type(client: &Client, protocol: &Protocol, group: &Group, ke
     });
     let mut hosts = present.filter(|member| !member.observer);
     if group.is(view.me(), MemberState::Joining)
-        || hosts.any(|host| host.is_legacy_host() || host.services().any(|other| other == (&id.name, id.version)))
+        || hosts.any(|host| host.services().any(|other| other == (&id.name, id.version)))
     {
         return Ok(());
     }

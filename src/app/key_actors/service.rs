@@ -12,7 +12,7 @@ use super::{
     driver::Driver,
     host::Host,
     instance::Delivery,
-    intake::{Admission, Outcomes, Wishes, only},
+    intake::{Admission, Outcomes, only},
     messages::{Claim, Offer, Order, Outcome, Release, Withdraw},
     payload::Payload,
     policy::Policy,
@@ -96,17 +96,10 @@ impl Service for ActorType {
 
 impl Host {
     fn on_order(self: Arc<Self>, key: Key, order: Order) -> Outcomes {
-        let (request, wishes) = match order {
-            Order::Ask(request) => (request, Wishes { id: None, confirms: false }),
-            Order::Deliver(request) => (request, Wishes { id: None, confirms: true }),
-            Order::Call(terms, request) => (request, Wishes { id: Some(terms.id), confirms: terms.confirms }),
-            Order::Once(..) | Order::Read(..) => return only(Err("the actor is not durable".into())),
-            Order::GiveUp(to) => return async move { Ok(self.on_give_up(&key, to).await) }.into_stream().boxed(),
-            Order::TakeOver(handoff) => return only(Ok(self.on_take_over(&key, handoff))),
-        };
+        let Order::Call(terms, request) = order else { return only(Err("the actor is not durable".into())) };
         let call = self.meter.begin_call(key.clone());
         let span = spans::handle(self.protocol.name(), &key, &self.home.shared.context.name);
-        self.intake.clone().answer(key.clone(), wishes, self.admit(key, request, call, span).boxed())
+        self.intake.clone().answer(key.clone(), terms, self.admit(key, request, call, span).boxed())
     }
 
     async fn admit(self: Arc<Self>, key: Key, request: Payload, mut call: MeteredCall, span: Span) -> Admission {

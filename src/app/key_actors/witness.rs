@@ -12,10 +12,7 @@ use crate::{
         Retry,
         calls::{self, Address, WhenFull},
     },
-    core::{
-        membership::Capability,
-        services::{Participant, Testimony},
-    },
+    core::services::{Participant, Testimony},
     key::Key,
 };
 
@@ -48,7 +45,7 @@ impl Host {
         let limit = self.home.shared.context.config.profile.idle_timeout * REPLY_TIMEOUTS;
         let group = self.group();
         let mut replies = Vec::new();
-        for host in group.rivals().filter(|host| group.view.supports(&host.node, Capability::SILENCES)) {
+        for host in group.rivals() {
             replies.push(timeout(limit, self.tell(host, call)));
         }
         join_all(replies).await.contains(&Ok(true))
@@ -61,7 +58,7 @@ impl Host {
         let key = Key::new("silences").expect("it is a valid key");
         let mut retry = Retry::default();
         while self.group().participants.contains(host) {
-            match calls::send(shared, to, &key, call, shared.context.config.request_patience, WhenFull::Wait).await {
+            match calls::send(shared, to, &key, call, shared.context.config.request_timeout, WhenFull::Wait).await {
                 Ok(stays) => return stays,
                 Err(_) => retry.pause(shared).await,
             }

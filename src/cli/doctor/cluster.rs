@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use datad_gossip::{
-    Obstacle,
+    admin::Obstacle,
     api::{Clock, Member, Status},
 };
 
 use super::finding::Finding;
-use crate::cli::status::other_origin_problems;
 
 pub(super) fn advice(cause: Obstacle) -> &'static str {
     match cause {
@@ -75,9 +74,6 @@ pub(super) fn diagnose(status: &Status, members: &[Member]) -> Vec<Finding> {
             continue;
         }
         note(format!("{} is waiting for {missing}", status.node), advice(status.cause_of(missing)));
-    }
-    for problem in other_origin_problems(status) {
-        note(problem, "check the origin, the network to it, and the node's credentials");
     }
     for clock in clocks(status, members) {
         let seconds = clock.ahead_seconds.unsigned_abs();

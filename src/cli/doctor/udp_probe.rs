@@ -8,7 +8,7 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use datad_gossip::{
-    Obstacle,
+    admin::Obstacle,
     api::{Member, Status},
 };
 use futures::{StreamExt, future::join_all, stream};

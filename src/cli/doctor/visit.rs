@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use datad_gossip::{
-    Node, Obstacle, StartError,
+    Node, StartError,
+    admin::Obstacle,
     api::{Member, Status},
     key::NodeName,
 };

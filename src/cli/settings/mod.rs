@@ -11,7 +11,7 @@
 //! | --- | --- |
 //! | `node` | flags for the library's settings |
 //! | `own` | settings that only the program has |
-//! | `aliases` | alternative names of settings |
+//! | `names` | the name of a setting in the file, and the names that were removed |
 //! | `values`, `address` | the parsers of sizes, shares, booleans, lists and addresses |
 //! | `file_values` | applies those parsers to the file |
 //! | `unknown` | mistyped and misplaced names |
@@ -19,9 +19,9 @@
 //! | `schema` | the file's JSON schema |
 
 mod address;
-pub(crate) mod aliases;
 mod error_line;
 mod file_values;
+pub(crate) mod names;
 mod node;
 mod own;
 #[cfg(all(test, feature = "etcd", feature = "otlp"))]
@@ -190,7 +190,7 @@ impl Overrides {
 }
 
 fn option_named<'o>(options: &'o Command, name: &str, value: &toml::Value) -> anyhow::Result<&'o Arg> {
-    aliases::find(options, name).ok_or_else(|| anyhow::Error::msg(unknown::setting(name, value, options)))
+    names::find(options, name).ok_or_else(|| anyhow::Error::msg(unknown::setting(name, value, options)))
 }
 
 /// Parses a value of the config file as its flag would.
@@ -204,11 +204,8 @@ fn normalized(options: &Command, name: &str, value: toml::Value) -> anyhow::Resu
 /// With lanes, `updaters` only bounds how many repairs and refreshes are queued at a time.
 const BACKGROUND_UPDATERS: i64 = 16;
 
-/// Formats an error. A renamed setting is shown under both names, because the user may have written either.
 fn describe(error: &anyhow::Error) -> String {
-    aliases::renamed(&options()).fold(format!("{error:#}").trim_end().to_owned(), |message, (field, standard)| {
-        message.replace(&format!("`{field}`"), &format!("`{standard}` or `{field}`"))
-    })
+    format!("{error:#}").trim_end().to_owned()
 }
 
 impl Settings {
@@ -222,11 +219,7 @@ impl Settings {
         node.entry("listen").or_insert_with(|| format!("{wildcard}:{PORT}").into());
         let lanes = !node.contains_key("updaters");
         node.entry("updaters").or_insert(BACKGROUND_UPDATERS.into());
-        let has_validation_timeout = node.contains_key("validation_timeout");
-        let has_not_found_ttl = node.contains_key("not_found_ttl");
         let mut settings = Self { node: NodeConfig { dual_stack, lanes, ..node.try_into()? }, own: own.try_into()? };
-        settings.own.has_validation_timeout = has_validation_timeout;
-        settings.own.has_not_found_ttl = has_not_found_ttl;
         settings.own.provider.web.explicit_refresh.clone_from(&settings.node.refresh);
         if settings.own.provider.git.is_some() && settings.node.refresh.is_empty() {
             let mut policy = refresh_of_mirrors();
@@ -249,22 +242,8 @@ impl Settings {
         if self.node.lanes {
             table.remove("updaters");
         }
-        if !self.own.has_validation_timeout {
-            table.remove("validation_timeout");
-        }
-        if !self.own.has_not_found_ttl {
-            table.remove("not_found_ttl");
-        }
         table.extend(toml::Table::try_from(self.own.without_secrets())?);
-        let options = options();
-        let annotate = |line: &str| {
-            let name = line.trim_start_matches('[').split([' ', '.', ']']).next();
-            match aliases::renamed(&options).find(|(field, _)| name == Some(*field)) {
-                Some((_, standard)) => format!("{line} # same as {standard}\n"),
-                None => format!("{line}\n"),
-            }
-        };
-        Ok(toml::to_string(&table)?.lines().map(annotate).collect())
+        Ok(toml::to_string(&table)?)
     }
 }
 
@@ -337,21 +316,21 @@ mod tests {
             [refresh]
             "" = { interval = "1h", min = "5m", max = "1day" }
             "github.com/" = { interval = "10m" }
-            [upstreams]
+            [origin_limits]
             "github.com/" = { concurrency = 4, per_second = 0.5 }
             "gitlab.com/" = { per_second = 2.0 }
         "#;
         let arguments = [
             "--refresh",
             "1h:5m..1d,github.com/=10m",
-            "--upstreams",
+            "--origin-limits",
             "github.com/=4@0.5",
-            "--upstreams",
+            "--origin-limits",
             "gitlab.com/=@2",
         ];
         let overrides = merged(&arguments, "").node;
         assert_eq!(overrides, merged(&[], file).node);
-        assert_eq!((overrides.refresh.len(), overrides.upstreams.len()), (2, 2));
+        assert_eq!((overrides.refresh.len(), overrides.origin_limits.len()), (2, 2));
         assert_eq!(overrides, merged(&arguments, "refresh = { x = { interval = \"1s\" } }").node);
         assert!(matches!(read(&["--refresh", "1h:2h..3h"], ""), Err(Failure::Usage(_))));
     }
@@ -416,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_setting_below_a_table_is_an_error() {
-        for table in ["refresh", "prefix_replicas", "prefix-replicas", "origin_limits", "upstreams"] {
+        for table in ["refresh", "prefix_replicas", "prefix-replicas", "origin_limits"] {
             for line in ["replicas = 3", "repair-delay = '1m'", "auth = 'tokens'", "log = 0", "mirror.npm.url = 'a'"] {
                 let Err(Failure::Usage(message)) = read(&[], &format!("weight = 1\n[{table}]\n\n{line}")) else {
                     panic!("[{table}] has accepted {line}")
@@ -460,11 +439,11 @@ mod tests {
         let schema = Sources::schema();
         let is_valid =
             |file: &str| is_valid(&schema, &serde_json::to_value(file.parse::<toml::Table>().unwrap()).unwrap());
-        let refresh = ["--refresh", "1h:5m..1d", "--upstreams", "a/=4@0.5", "--prefix-replicas", "b/=3"];
+        let refresh = ["--refresh", "1h:5m..1d", "--origin-limits", "a/=4@0.5", "--prefix-replicas", "b/=3"];
         let all = merged(&[&refresh[..], &["--git", "https://{key}.git", "--allow", "a/*"]].concat(), "");
         assert!(is_valid(&all.to_text().unwrap()));
         for good in
-            ["repair-delay = \"1s\"", "seed = [\"a:1\"]", "git-allow = [\"a/*\"]", "refresh = { a = { jitter = 0.5 } }"]
+            ["repair-delay = \"1s\"", "seed = [\"a:1\"]", "allow = [\"a/*\"]", "refresh = { a = { jitter = 0.5 } }"]
         {
             assert!(is_valid(good) && merged(&[], good).to_text().is_ok(), "{good}");
         }

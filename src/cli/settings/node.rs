@@ -1,7 +1,7 @@
 //! Flags and environment variables for the fields of [`NodeConfig`].
 //!
 //! The flags are serialized to a table, from which [`NodeConfig`] is deserialized. So each field here has the name of
-//! its counterpart there, even if the flag has another one.
+//! its counterpart there.
 //!
 //! [`NodeConfig`]: datad_gossip::config::NodeConfig
 
@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use clap::Args;
 use datad_gossip::{
-    config::{LastCopies, ProfileName, RefreshPolicy, UpstreamLimit},
+    config::{LastCopies, OriginLimit, ProfileName, RefreshPolicy},
     key::{Zone, ZoneError},
     syntax::parse_duration,
 };
@@ -26,7 +26,7 @@ pub(crate) struct NodeOptions {
     advertise: Option<SocketAddr>,
     /// UDP addresses of some nodes; repeatable or comma-separated. Give every node the same list, including the first:
     /// a node that starts without seeds forms a new cluster
-    #[arg(long = "seed", alias = "seeds", env = "DATAD_SEED", value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(long = "seed", env = "DATAD_SEED", value_name = "HOST:PORT", value_delimiter = ',')]
     seeds: Option<Vec<String>>,
     /// Number of live members, including this node, required before it first reports ready [default: none]
     #[arg(long, env = "DATAD_EXPECT_MEMBERS", value_name = "N")]
@@ -45,7 +45,7 @@ pub(crate) struct NodeOptions {
     replicas: Option<usize>,
     /// Overrides --replicas for keys with this prefix. Must match on all nodes. Repeatable or comma-separated; a table
     /// in the config file
-    #[arg(long = "prefix-replicas", env = "DATAD_PREFIX_REPLICAS", value_name = "PREFIX=N", value_delimiter = ',')]
+    #[arg(long, env = "DATAD_PREFIX_REPLICAS", value_name = "PREFIX=N", value_delimiter = ',')]
     #[arg(value_parser = parse_prefix)]
     #[serde(serialize_with = "as_table")]
     prefix_replicas: Option<Vec<(String, usize)>>,
@@ -70,17 +70,17 @@ pub(crate) struct NodeOptions {
     #[serde(with = "humantime_serde::option")]
     update_timeout: Option<Duration>,
     /// How long a request waits for a key that is being fetched [default: 60s]
-    #[arg(long = "request-timeout", alias = "request-patience", env = "DATAD_REQUEST_TIMEOUT")]
+    #[arg(long, env = "DATAD_REQUEST_TIMEOUT")]
     #[arg(value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
-    request_patience: Option<Duration>,
+    request_timeout: Option<Duration>,
     /// Cancel a fetch that no request is waiting for once it has stalled for this long [default: 30s]
-    #[arg(long = "fetch-stall-timeout", alias = "stalled-fetch-patience", env = "DATAD_FETCH_STALL_TIMEOUT")]
+    #[arg(long, env = "DATAD_FETCH_STALL_TIMEOUT")]
     #[arg(value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
-    stalled_fetch_patience: Option<Duration>,
+    fetch_stall_timeout: Option<Duration>,
     /// How long a check of the origin takes before other nodes try it too. If this is set, requests then get the old copy
     /// instead of waiting until the origin has responded or failed [default: 3s]
     #[arg(long, env = "DATAD_VALIDATION_TIMEOUT", value_name = "TIME")]
@@ -99,11 +99,11 @@ pub(crate) struct NodeOptions {
     #[serde(with = "humantime_serde::option")]
     repair_delay: Option<Duration>,
     /// How long a dead member stays listed. The last holder of a key stays longer [default: 7days]
-    #[arg(long = "dead-member-ttl", alias = "dead-kept", env = "DATAD_DEAD_MEMBER_TTL")]
+    #[arg(long, env = "DATAD_DEAD_MEMBER_TTL")]
     #[arg(value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
     #[serde(with = "humantime_serde::option")]
-    dead_kept: Option<Duration>,
+    dead_member_ttl: Option<Duration>,
     /// Pause repairs when more than this fraction of the members fails at once, 0.0 to 1.0 [default: 0.5]
     #[arg(long, env = "DATAD_MASS_FAILURE_SHARE", value_name = "FRACTION")]
     mass_failure_share: Option<f64>,
@@ -135,11 +135,11 @@ pub(crate) struct NodeOptions {
     scrub_bytes_per_second: Option<u64>,
     /// Limits this node's use of the origin of keys with a prefix: `PREFIX=N` concurrent updates, `PREFIX=@RATE` per
     /// second, or `PREFIX=N@RATE`. Repeatable or comma-separated; a table in the config file [default: no limit]
-    #[arg(long = "origin-limits", alias = "upstreams", env = "DATAD_ORIGIN_LIMITS")]
+    #[arg(long, env = "DATAD_ORIGIN_LIMITS")]
     #[arg(value_name = "PREFIX=LIMIT", value_delimiter = ',')]
     #[arg(value_parser = parse_origin_limit)]
     #[serde(serialize_with = "as_table")]
-    upstreams: Option<Vec<(String, UpstreamLimit)>>,
+    origin_limits: Option<Vec<(String, OriginLimit)>>,
     /// How often a node checks the placement of all keys [default: 5m]
     #[arg(long, env = "DATAD_BALANCE_INTERVAL", value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
@@ -227,14 +227,14 @@ fn parse_refresh(text: &str) -> Result<(String, RefreshPolicy), String> {
     Ok((prefix.to_owned(), policy))
 }
 
-fn parse_origin_limit(text: &str) -> Result<(String, UpstreamLimit), String> {
+fn parse_origin_limit(text: &str) -> Result<(String, OriginLimit), String> {
     fn number<N: std::str::FromStr>(text: &str) -> Result<Option<N>, String> {
         let wrong = |_| "expected something like github.com/=4, github.com/=4@0.5 or github.com/=@2".to_owned();
         (!text.is_empty()).then(|| text.trim().parse().map_err(wrong)).transpose()
     }
     let (prefix, limits) = split_prefix(text);
     let (concurrency, per_second) = limits.split_once('@').unwrap_or((limits, ""));
-    let mut limit = UpstreamLimit::default();
+    let mut limit = OriginLimit::default();
     limit.concurrency = number(concurrency)?;
     limit.per_second = number(per_second)?;
     Ok((prefix.to_owned(), limit))

@@ -93,14 +93,6 @@ pub(crate) struct OwnOptions {
     #[arg(long, env = "DATAD_OFFLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) offline: Option<bool>,
-    /// Whether the operator has set the validation timeout.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub(crate) has_validation_timeout: bool,
-    /// Whether the operator has set how long an absence is cached.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub(crate) has_not_found_ttl: bool,
     /// Maximum concurrent data requests, 1 to 1000000; further requests get 503 [default: 4096]
     #[arg(long, env = "DATAD_REQUESTS_MAX", value_name = "N")]
     pub(crate) requests_max: Option<usize>,
@@ -138,13 +130,7 @@ pub(crate) struct OwnOptions {
     /// Additional host name that clients use for this node, such as that of a proxy; repeatable or comma-separated.
     /// localhost, the node's addresses and the hosts of --advertise-http and --public-url are always accepted. For other
     /// names, changes are rejected, and on a loopback address all requests are
-    #[arg(
-        long = "host-name",
-        alias = "host-names",
-        env = "DATAD_HOST_NAME",
-        value_name = "HOST",
-        value_delimiter = ','
-    )]
+    #[arg(long = "host-name", env = "DATAD_HOST_NAME", value_name = "HOST", value_delimiter = ',')]
     pub(crate) host_names: Option<Vec<String>>,
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use clap::{Arg, CommandFactory};
 
-use super::{GROUPS, aliases, options, schema};
+use super::{GROUPS, names, options, schema};
 use crate::cli::{Cli, help, reload};
 
 const INTRODUCTION: &str = "\
@@ -33,16 +33,6 @@ A flag or variable from one of these groups replaces the whole group in the file
 
 ";
 
-const ALIASES: &str = "
-## Aliases
-
-An alias works as a flag, as a variable and in the file. If both variables are set, the standard one applies. For
-compatibility with scripts, `check` and `POST /-/reload` report a renamed setting under its original name.
-
-| alias | standard name |
-| --- | --- |
-";
-
 fn heading(option: &Arg) -> &str {
     option.get_help_heading().unwrap_or("General")
 }
@@ -55,10 +45,10 @@ fn row(option: &Arg) -> String {
         let value = value.map(|names| format!("{separator}{}", names[0])).unwrap_or_default();
         names.push(format!("`--{}{value}`", option.get_long().unwrap()));
     }
-    names.push(format!("`{}`", aliases::variables(option)[0]));
+    names.push(format!("`{}`", names::variable(option).unwrap()));
     if options().get_arguments().any(|setting| setting.get_id() == option.get_id()) {
         let kind = schema::types(&schema::kind(option)).join(" or ").replace("object", "table");
-        names.push(format!("`{}` ({kind})", aliases::standard_name(option)));
+        names.push(format!("`{}` ({kind})", option.get_id()));
     }
     let help = option.get_long_help().or(option.get_help()).unwrap().to_string();
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -82,16 +72,10 @@ fn render() -> String {
     let all: Vec<&Arg> = all.filter(|option| option.get_env().is_some()).collect();
     let mut page = INTRODUCTION.to_owned();
     page.extend(GROUPS.map(|group| format!("- `{}`\n", group.join("`, `"))));
-    let mut remaining = all.clone();
+    let mut remaining = all;
     while let Some(title) = remaining.first().copied().map(heading) {
         page += &format!("\n## {title}\n\n| setting | description | default |\n| --- | --- | --- |\n");
         page.extend(remaining.extract_if(.., |option| heading(option) == title).map(row));
-    }
-    page += ALIASES;
-    for option in all {
-        for alias in option.get_all_aliases().unwrap_or_default() {
-            page += &format!("| `--{alias}` | `--{}` |\n", option.get_long().unwrap());
-        }
     }
     page
 }

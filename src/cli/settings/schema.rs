@@ -3,7 +3,7 @@
 use clap::{Arg, Command, builder::ValueParser, value_parser};
 use serde_json::{Map, Value, json};
 
-use super::{aliases, values};
+use super::{names, values};
 
 /// Returns the schema of a file that sets these options.
 pub(super) fn of(options: &Command) -> Value {
@@ -17,15 +17,10 @@ pub(super) fn of(options: &Command) -> Value {
     let mut properties = Map::new();
     let mut patterns = Map::new();
     for option in options.get_arguments() {
-        let standard = aliases::standard_name(option);
-        for name in aliases::file_names(option) {
+        let standard = option.get_id().to_string();
+        for name in names::file_names(option) {
             let reference = json!({ "$ref": format!("#/properties/{standard}") });
             patterns.insert(format!("^{}$", name.replace('_', "[-_]")), reference);
-        }
-        if option.get_id().as_str() != standard {
-            let mut former = property(option);
-            former["deprecated"] = true.into();
-            properties.insert(option.get_id().to_string(), former);
         }
         properties.insert(standard, property(option));
     }
@@ -70,7 +65,7 @@ pub(super) fn kind(option: &Arg) -> Value {
                 "jitter": { "type": "number" },
             },
         })),
-        "upstreams" => table(json!({
+        "origin_limits" => table(json!({
             "type": ["object", "string", "integer"],
             "additionalProperties": false,
             "properties": { "concurrency": { "type": "integer" }, "per_second": { "type": "number" } },

@@ -3,19 +3,19 @@
 use clap::{Arg, Command, error::ContextKind};
 use datad_gossip::syntax::unknown_variables;
 
-use super::{aliases, values::is_by_prefix};
+use super::{names, values::is_by_prefix};
 use crate::cli::features;
 
 const PREFIX: &str = "DATAD_";
 
 /// Returns the error message for an unknown name in the config file.
 pub(super) fn setting(name: &str, value: &toml::Value, options: &Command) -> String {
-    if let Some(message) = features::missing(name) {
+    if let Some(message) = features::missing(name).or_else(|| names::removed_key(name)) {
         return message;
     }
-    let known: Vec<_> = options.get_arguments().map(aliases::standard_name).collect();
+    let known: Vec<_> = options.get_arguments().map(|option| option.get_id().to_string()).collect();
     let is_section = value.as_table().is_some_and(|table| table.keys().any(|key| known.contains(key)));
-    match nearest(name, options).map(aliases::standard_name) {
+    match nearest(name, options).map(Arg::get_id) {
         _ if is_section => format!("unknown setting `{name}`; the file has no sections, so remove the line [{name}]"),
         Some(nearest) => format!("unknown setting `{name}`; did you mean `{nearest}`?"),
         None => format!("unknown setting `{name}`; `datad-gossip serve --help` lists all settings"),
@@ -26,8 +26,9 @@ pub(super) fn setting(name: &str, value: &toml::Value, options: &Command) -> Str
 ///
 /// TOML puts every line below `[refresh]` into that table, so a setting that is appended to the file ends up there.
 pub(super) fn misplaced<'v>(name: &str, value: &'v toml::Value, options: &Command) -> Option<(&'v str, String)> {
-    aliases::find(options, name).filter(|option| is_by_prefix(option))?;
-    let prefix = value.as_table()?.keys().find(|prefix| aliases::find(options, prefix).is_some())?;
+    names::find(options, name).filter(|option| is_by_prefix(option))?;
+    let is_setting = |name: &str| names::find(options, name).is_some() || names::removed_key(name).is_some();
+    let prefix = value.as_table()?.keys().find(|prefix| is_setting(prefix))?;
     let message = format!(
         "`{prefix}` is a setting, but `{name}` would take it for a key prefix; in a file, move it above the first \
          [table], and for the keys below a folder of that name, write \"{prefix}/\""
@@ -36,9 +37,12 @@ pub(super) fn misplaced<'v>(name: &str, value: &'v toml::Value, options: &Comman
 }
 
 /// Returns a warning for each `DATAD_*` variable that no command reads. Values are left out, since they may be secret.
-pub(crate) fn variables(program: &Command) -> Vec<String> {
+///
+/// # Errors
+/// A variable has a removed name.
+pub(crate) fn variables(program: &Command) -> Result<Vec<String>, String> {
     let options = program.get_subcommands().chain([program]).flat_map(Command::get_arguments);
-    let known: Vec<_> = options.flat_map(aliases::variables).collect();
+    let known: Vec<_> = options.filter_map(names::variable).collect();
     let warning = |name: String| {
         let nearest = nearest(name.strip_prefix(PREFIX)?, program.find_subcommand("serve")?).and_then(Arg::get_env);
         if let Some(message) = features::missing(&name) {
@@ -47,7 +51,12 @@ pub(crate) fn variables(program: &Command) -> Vec<String> {
         let advice = nearest.map(|nearest| format!("; did you mean {}?", nearest.display())).unwrap_or_default();
         Some(format!("ignoring the unknown variable {name}{advice}"))
     };
-    unknown_variables(std::env::vars_os(), &known).into_iter().filter_map(warning).collect()
+    let unknown = unknown_variables(std::env::vars_os(), &known);
+    let removed: Vec<_> = unknown.iter().filter_map(|name| names::removed_variable(name)).collect();
+    if !removed.is_empty() {
+        return Err(removed.join("; "));
+    }
+    Ok(unknown.into_iter().filter_map(warning).collect())
 }
 
 /// Returns the option that clap would suggest for a flag with this name.
@@ -55,5 +64,5 @@ fn nearest<'o>(name: &str, options: &'o Command) -> Option<&'o Arg> {
     let flag = format!("--{}", name.to_lowercase().replace('_', "-"));
     let error = options.clone().no_binary_name(true).try_get_matches_from([&flag]).err();
     let flag = error.and_then(|error| Some(error.get(ContextKind::SuggestedArg)?.to_string())).unwrap_or(flag);
-    aliases::find(options, flag.strip_prefix("--")?)
+    names::find(options, flag.strip_prefix("--")?)
 }

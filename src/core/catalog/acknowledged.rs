@@ -41,20 +41,15 @@ pub struct IntentAck {
     /// Members that do not have it yet. They get it once they can be reached.
     #[serde(rename = "lacking")]
     pub pending: Vec<PendingMember>,
-    /// A copy of [`IntentAck::pending`], under its former name.
-    #[deprecated(note = "renamed to `pending`")]
-    #[serde(skip)]
-    pub lacking: Vec<PendingMember>,
     /// The number of intents written: one for a pin or unpin, and one per key for a forget, including children.
     pub keys: usize,
     /// The number of keys that a forget left in place because the catalog is full.
     pub skipped: usize,
 }
 
-#[expect(deprecated, reason = "keeps `lacking` equal to `pending`")]
 impl IntentAck {
     pub(crate) fn empty(key: Key) -> Self {
-        Self { key, confirmed: Vec::new(), pending: Vec::new(), lacking: Vec::new(), keys: 0, skipped: 0 }
+        Self { key, confirmed: Vec::new(), pending: Vec::new(), keys: 0, skipped: 0 }
     }
 
     /// Adds the result of another batch. A member counts as confirmed only if it has confirmed every batch.
@@ -73,7 +68,6 @@ impl IntentAck {
         self.pending.extend(members);
         self.pending.sort_by(|a, b| a.node.cmp(&b.node));
         self.pending.dedup_by(|a, b| a.node == b.node);
-        self.lacking.clone_from(&self.pending);
     }
 }
 
@@ -124,7 +118,4 @@ pub enum IntentError {
     /// The pattern or the reason of a deny rule is invalid. Nothing was changed.
     #[error("invalid deny rule: {0}")]
     Rule(String),
-    /// This member would not enforce a deny rule. Nothing was changed.
-    #[error("{0} runs a release that cannot enforce deny rules; upgrade or remove it first")]
-    Unsupported(NodeName),
 }

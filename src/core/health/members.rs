@@ -48,12 +48,6 @@ pub(crate) fn has_departed(member: &Member) -> bool {
     member.is_disposable() && !member.state.is_alive()
 }
 
-pub(crate) fn ignores_deny_rules(name: &NodeName) -> Finding {
-    let node = Some(name.clone());
-    let message = format!("{name} runs a release that ignores the deny rules");
-    Finding { severity: Severity::Error, kind: "deny_not_enforced", node, message, advice: "upgrade or stop it" }
-}
-
 struct About<'a> {
     name: &'a NodeName,
     findings: &'a mut Vec<Finding>,

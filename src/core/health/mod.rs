@@ -21,7 +21,7 @@ pub(crate) use self::{
     app::diagnose_app,
     certificates::Expiries,
     concerns::{Concern, Topic, concern_findings},
-    members::{has_departed, ignores_deny_rules},
+    members::has_departed,
     queues::queue_finding,
     report::{Report, Response, Responses},
     requests::WINDOW_MINUTES,

@@ -3,7 +3,7 @@
 //! No single node knows whether a key will be repaired: only its leader hears from the origin, and only an owner knows
 //! whether it has space. A shortage counts as pending unless some report explains why it will stay.
 //!
-//! Members of older releases, and unreachable ones, send no report. If such a member leads a pinned key that the origin
+//! Unreachable members send no report. If such a member leads a pinned key that the origin
 //! lacks, nobody explains the shortage, and `wait` keeps waiting.
 
 use super::{

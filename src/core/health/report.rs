@@ -34,7 +34,7 @@ pub(crate) struct Report {
 #[derive(Debug)]
 pub(crate) enum Response {
     Report(Box<Report>),
-    /// It runs an older release, or only other members can reach it. This is what gossip shows.
+    /// Only other members can reach it. This is what gossip shows.
     Unavailable {
         is_low_on_space: bool,
     },

@@ -63,7 +63,6 @@ impl Absences {
     /// Lists the capabilities that say all this, and whether the application lets the node host.
     pub(crate) fn capabilities(&self, is_hosting: bool) -> Vec<String> {
         let flags = [
-            // Observers of release 0.6.0 know only this one.
             (Capability::NO_ACTORS, self.is_aside || !is_hosting),
             (Capability::ASIDE, self.is_aside),
             (Capability::WOULD_HOST, self.is_aside && is_hosting),
@@ -124,11 +123,6 @@ impl Member {
 }
 
 impl View {
-    /// Returns whether all live members would leave an absent one out of their groups.
-    pub(crate) fn respects_absences(&self) -> bool {
-        self.alive().all(|member| member.observer || member.capabilities.has(Capability::ABSENCES))
-    }
-
     /// Returns whether this node announces that it is aside.
     pub(crate) fn is_aside(&self) -> bool {
         self.member(self.me()).is_some_and(Member::is_aside)

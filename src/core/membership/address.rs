@@ -9,7 +9,7 @@ pub(crate) const OWN_NAME: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Families {
     Ipv4,
-    /// IPv6 only if IPv4 leads to no other machine. By default, members of release 0.4.0 cannot dial IPv6.
+    /// IPv6 only if IPv4 leads to no other machine.
     PreferIpv4,
     /// Both, in the resolver's order.
     Any,

@@ -12,7 +12,7 @@ pub struct Load {
     pub disk: Option<Capacity>,
     /// Recent requests per minute that it served from its own copies.
     pub requests_per_minute: u64,
-    /// Whether it is short of space. Each change is announced at once. Release 0.3.0 does not announce it.
+    /// Whether it is short of space. Each change is announced at once.
     #[serde(skip)]
     pub(crate) is_crowded: Option<bool>,
 }

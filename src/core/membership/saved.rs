@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    capabilities::{Capabilities, Capability},
+    capabilities::Capabilities,
     gone::RemovedMember,
     serves::Serves,
     view::{Member, MemberState},
@@ -97,7 +97,7 @@ impl SavedMember {
             observer: false,
             serves: Serves::parse(&self.serves),
             serves_other: false,
-            capabilities: self.capabilities.clone().map_or_else(|| Capabilities::of(Capability::V0_4), Capabilities),
+            capabilities: Capabilities(self.capabilities.clone().unwrap_or_default()),
             version: None,
         }
     }

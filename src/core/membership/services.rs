@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use super::{capabilities::Capability, view::Member};
+use super::{
+    capabilities::{Capability, EXPECTED_BY_0_7_OF_SERVICES},
+    view::Member,
+};
 
 /// One version of an actor type or a cache.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,25 +38,20 @@ pub(crate) struct Services {
     pub(crate) is_disposable: bool,
     /// Whether the node hosts no actors until its application says so.
     pub(crate) defers_hosting: bool,
-    /// Whether it announces only what release 0.5.0 does, for a test.
+    /// Whether it announces only what release 0.7.0 does, in a simulation.
     pub(crate) is_previous_release: bool,
 }
 
 impl Services {
     /// Lists the capabilities that announce them.
     pub(crate) fn capabilities(&self) -> impl Iterator<Item = String> {
-        let has_current_services = !self.ids.is_empty() && !self.is_previous_release;
+        let has_services = !self.ids.is_empty();
         let flags = [
             (Capability::NO_DATA, self.has_no_data),
             (Capability::DISPOSABLE, self.is_disposable),
-            (Capability::SILENCES, has_current_services),
-            (Capability::KEY_LOGS, has_current_services),
-            (Capability::WITHDRAWALS, has_current_services),
-            (Capability::STORES, has_current_services),
-            (Capability::MESSAGES, has_current_services),
-            (Capability::WATCHES, has_current_services),
-            (Capability::GUARDS, has_current_services),
-            (Capability::ABSENCES, !self.is_previous_release),
+            (Capability(EXPECTED_BY_0_7_OF_SERVICES), has_services),
+            (Capability::GUARDS, has_services && !self.is_previous_release),
+            (Capability::REMOVALS, !self.is_previous_release),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());
         self.ids.iter().map(ServiceId::to_string).chain(set)
@@ -70,10 +68,5 @@ impl Member {
     pub(crate) fn services(&self) -> impl Iterator<Item = (&str, u16)> {
         let ids = self.capabilities.0.split(',').filter_map(|capability| capability.rsplit_once('/'));
         ids.filter_map(|(name, version)| Some((name, version.parse().ok()?)))
-    }
-
-    /// Returns whether it has release 0.3.0 or earlier, and so may host any actor type without announcing it.
-    pub(crate) fn is_legacy_host(&self) -> bool {
-        self.is_eligible() && !self.capabilities.has(Capability::SERVICES)
     }
 }

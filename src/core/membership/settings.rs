@@ -9,7 +9,7 @@ use humantime::format_duration;
 use serde::Serialize;
 use siphasher::sip::SipHasher13;
 
-use super::capabilities::{Capabilities, Capability};
+use super::capabilities::{Capabilities, EXPECTED_BY_0_7};
 use crate::{
     config::{NodeConfig, RefreshPolicy},
     key::NodeName,
@@ -22,8 +22,6 @@ const PREFIX_REPLICAS: &str = "prefix_replicas";
 const REFRESH: &str = "refresh";
 /// The capabilities travel with the settings, but may differ between members.
 const CAPABILITIES: &str = "capabilities";
-/// What release 0.3.0 announces and reads in their place.
-const BLOCKS: &str = "blocks";
 
 /// A cluster-wide setting that has a different value on another member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -51,7 +49,7 @@ pub(crate) fn is_origin_setting(name: &str) -> bool {
     ![REPLICAS, PREFIX_REPLICAS, REFRESH].contains(&name)
 }
 
-/// The values of one member, by the names of the settings. Empty for observers, and for nodes of earlier versions.
+/// The values of one member, by the names of the settings. Empty for observers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SharedSettings(BTreeMap<String, String>);
 
@@ -62,8 +60,7 @@ impl SharedSettings {
             (REPLICAS, config.replicas.to_string()),
             (PREFIX_REPLICAS, table(&config.prefix_replicas, usize::to_string)),
             (REFRESH, table(refreshes, refresh)),
-            (BLOCKS, "1".to_owned()),
-            (CAPABILITIES, Capabilities::of(Capability::OWN).0),
+            (CAPABILITIES, EXPECTED_BY_0_7.to_owned()),
         ];
         Self(settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
@@ -80,8 +77,7 @@ impl SharedSettings {
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {
-        let announced = self.0.get(CAPABILITIES).cloned().map(Capabilities);
-        announced.unwrap_or_else(|| Capabilities::of(if self.0.contains_key(BLOCKS) { Capability::V0_3 } else { &[] }))
+        Capabilities(self.0.get(CAPABILITIES).cloned().unwrap_or_default())
     }
 
     /// Returns the form that gossip carries: lines `NAME=VALUE`.
@@ -160,12 +156,11 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_of_all_releases_are_read_and_may_differ() {
+    fn capabilities_may_differ() {
         let ours = SharedSettings::of(&NodeConfig::default(), &BTreeMap::new());
-        assert!(ours.capabilities().has(Capability::RECORDS) && ours.to_text().contains("blocks=1"));
-        for (text, has) in [("replicas=2", false), ("blocks=1", true), ("blocks=1\ncapabilities=new,blocks", false)] {
+        for (text, has) in [("replicas=2", false), ("blocks=1\ncapabilities=new,removals", true)] {
             let theirs = SharedSettings::parse(text);
-            assert_eq!(theirs.capabilities().has(Capability::RECORDS), has);
+            assert_eq!(theirs.capabilities().has(Capability::REMOVALS), has);
             assert_eq!(ours.differences(&NodeName::new("n2").unwrap(), &theirs), []);
         }
     }

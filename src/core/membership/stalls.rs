@@ -18,10 +18,7 @@ mod tests;
 
 use std::time::Duration;
 
-use super::{
-    capabilities::Capability,
-    view::{Member, MemberState, View},
-};
+use super::view::{Member, MemberState, View};
 use crate::config::Profile;
 
 /// With this many stalls in a series, a member is not punctual. A single one may be a suspension.
@@ -71,15 +68,11 @@ pub(crate) struct Stalls {
 impl Substitute {
     pub(crate) fn in_view(view: &View) -> Self {
         let Some(me) = view.member(view.me()) else { return Self::None };
-        if !view.respects_absences() {
-            return Self::None;
-        }
         let others = view.members().filter(|member| member.name != me.name && can_replace(member, me));
         let (alive, gone): (Vec<&Member>, Vec<&Member>) = others.partition(|member| member.state.is_alive());
         let is_ready = |it: &&Member| it.state == MemberState::Serving && it.stalls() == 0 && !it.is_aside();
         let stays = |it: &&Member| view.is_staying(&it.name) && !it.is_stalling() && !it.is_aside();
-        // A member of an earlier release may only seem dead.
-        if alive.iter().any(is_ready) && view.all_support(Capability::ABSENCES) {
+        if alive.iter().any(is_ready) {
             Self::Ready
         } else if alive.iter().any(stays) {
             Self::Staying

@@ -256,15 +256,9 @@ impl View {
 
     /// Returns whether all storage members that are alive or expected back have `capability`.
     pub(crate) fn all_support(&self, capability: Capability<'_>) -> bool {
-        !self.members.is_empty() && self.member_without(capability).is_none()
-    }
-
-    /// Returns one of those members that lacks `capability`.
-    pub(crate) fn member_without(&self, capability: Capability<'_>) -> Option<&NodeName> {
-        let is_present = |member: &Member| member.state.is_alive() || self.ring.nodes().contains(&member.name);
-        self.members()
-            .find(|member| !member.capabilities.has(capability) && !member.observer && is_present(member))
-            .map(|member| &member.name)
+        let is_present = |member: &&Member| member.state.is_alive() || self.ring.nodes().contains(&member.name);
+        let supports = |member: &Member| member.observer || member.capabilities.has(capability);
+        !self.members.is_empty() && self.members().filter(is_present).all(supports)
     }
 
     /// Returns whether that node is alive.
@@ -375,7 +369,7 @@ mod tests {
                 observer: false,
                 serves: Default::default(),
                 serves_other: false,
-                capabilities: Capabilities::of(Capability::OWN),
+                capabilities: Capabilities(Capability::REMOVALS.0.to_owned()),
                 degraded: None,
                 version: None,
             }

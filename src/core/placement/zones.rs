@@ -14,7 +14,7 @@
 //!
 //! - **Zones reorder one ring**, in rounds of one node per zone. A key's first node is the same with and without zones,
 //!   so enabling them moves at most the other replicas, and no per-key actor.
-//! - **Zones apply only while every member on the ring has one**, so older releases compute the same owners.
+//! - **Zones apply only while every member on the ring has one**.
 //! - **A zone copy is a surplus copy with a lease.** Thousands of them would not fit in gossip, as hot keys do. They
 //!   change no owner, so vouching and eviction need no new rule. One node per zone counts a key's reads, or large zones
 //!   would warm up slowly.

@@ -84,11 +84,6 @@ impl ClaimState {
             Self::Fetching | Self::Failed(_) => None,
         }
     }
-
-    /// Strips the data version, for peers that predate versions.
-    pub(crate) fn without_version(self) -> Self {
-        if let Self::Ready(_) = self { Self::Ready(DataVersion::UNKNOWN) } else { self }
-    }
 }
 
 /// The wire form of a claim. Later revisions extend it through `More`: a reader skips the unknown part of `more`, and

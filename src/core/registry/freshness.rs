@@ -27,7 +27,7 @@ pub(crate) struct Versions {
     pub(crate) known: DataVersion,
     /// The oldest version among the sources.
     pub(crate) copied: DataVersion,
-    /// The sources, newest first. Older releases do not report their version, which may be older than the local one.
+    /// The sources, newest first. A source without a known version may be older than the local one.
     pub(crate) peers: Vec<NodeName>,
 }
 

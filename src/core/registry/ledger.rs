@@ -347,16 +347,6 @@ impl Ledger {
         Ok(Applied { outcome, discarded, changed })
     }
 
-    /// Fills in missing data versions from `delta`, and returns the affected keys.
-    pub(crate) fn fill_in(&mut self, delta: &Delta) -> Vec<Key> {
-        let is_known = |change: &&Change| delta.incarnation == self.incarnation && change.version <= self.version;
-        let fills = |change: &&Change| {
-            let data = change.state.as_ref().and_then(ClaimState::version);
-            data.is_some_and(|data| data.is_known() && self.log.fill_in(change.version, data))
-        };
-        delta.changes.iter().take_while(is_known).filter(fills).map(|change| change.key.clone()).collect()
-    }
-
     fn outcome_of(&self, delta: &Delta) -> Result<Outcome, ApplyError> {
         let gap = ApplyError::Gap { incarnation: delta.incarnation, from: delta.from };
         let reach = self.position().reach();
@@ -437,14 +427,6 @@ impl Ledger {
 }
 
 impl Delta {
-    /// Strips data versions, for peers that predate them.
-    pub(crate) fn without_versions(mut self) -> Self {
-        for change in &mut self.changes {
-            change.state = change.state.take().map(ClaimState::without_version);
-        }
-        self
-    }
-
     /// Checks that the delta is well-formed.
     fn check(&self) -> Result<(), ApplyError> {
         let numbers = [

@@ -166,16 +166,6 @@ impl ClaimLog {
         }
     }
 
-    /// Gives the entry at `version` this version of its data, if it is `Ready` without one. Returns whether it was.
-    pub(crate) fn fill_in(&mut self, version: Version, data: DataVersion) -> bool {
-        let Ok(at) = self.slots.binary_search_by_key(&version, Slot::version) else { return false };
-        let lacks = self.slots[at].key.is_some() && self.state(at) == Some(ClaimState::READY);
-        if lacks {
-            self.data[at] = data;
-        }
-        lacks
-    }
-
     /// Forgets the entry at `version`, if there is one.
     pub(crate) fn remove(&mut self, version: Version) {
         let Ok(at) = self.slots.binary_search_by_key(&version, Slot::version) else { return };

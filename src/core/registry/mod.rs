@@ -48,6 +48,6 @@ pub use self::{
 pub(crate) use self::{
     feed_delay::{FEED_DELAY_MIN, feed_delay},
     freshness::{Copied, Freshness, Versions},
-    replica::{Presumed, Presumption, Sender},
+    replica::{Presumed, Presumption},
     replicas::Replicas,
 };

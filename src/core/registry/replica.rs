@@ -11,9 +11,6 @@
 //! never seen them. So copies at the same position pass them on ([`Presumption`]): otherwise no owner may know to fetch
 //! them.
 //!
-//! A relay of an earlier revision drops the versions of data from claims. So the writer's feed repeats the claims that
-//! were relayed without one.
-//!
 //! Invariants: a presumed key was claimed `Ready` by that node; it is never also claimed; a settled
 //! copy presumes nothing.
 
@@ -27,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     claim::{ClaimState, HolderState, Incarnation, Version},
     freshness::Copied,
-    ledger::{ApplyError, Changed, Delta, Ledger, LedgerOptions, Outcome, Position},
+    ledger::{ApplyError, Changed, Delta, Ledger, LedgerOptions, Outcome},
 };
 use crate::{key::Key, provider::DataVersion};
 
@@ -38,15 +35,6 @@ pub struct IndexChange {
     pub key: Key,
     /// `None` if the node has no state for it.
     pub after: Option<HolderState>,
-}
-
-/// The node that sent a delta.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sender {
-    /// The node whose ledger it is.
-    Writer,
-    /// Another node, from its copy.
-    Relay,
 }
 
 /// How much a copy presumes, and at which point of the ledger. Copies at other points know of other claims and
@@ -66,51 +54,19 @@ pub(crate) type Presumed = Vec<(Key, DataVersion)>;
 pub struct Replica {
     ledger: Ledger,
     presumed: BTreeMap<Key, DataVersion>,
-    /// Claims above this version may have lost the versions of their data at a relay.
-    repeat_from: Option<Version>,
 }
 
 impl Replica {
     /// Creates an empty replica.
     #[must_use]
     pub fn new(options: LedgerOptions) -> Self {
-        Self { ledger: Ledger::new(options), presumed: BTreeMap::new(), repeat_from: None }
+        Self { ledger: Ledger::new(options), presumed: BTreeMap::new() }
     }
 
     /// Returns the copy of the ledger, to read and to relay.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
-    }
-
-    /// Returns the position from which to ask `sender` for more.
-    pub(crate) fn position_for(&self, sender: Sender) -> Position {
-        let position = self.ledger.position();
-        match (sender, self.repeat_from) {
-            (Sender::Writer, Some(version)) => Position { version, base: position.reach(), ..position },
-            _ => position,
-        }
-    }
-
-    /// Like [`apply`](Self::apply), and takes from the writer what relays have dropped.
-    pub(crate) fn receive(&mut self, delta: Delta, sender: Sender) -> Result<Vec<IndexChange>, ApplyError> {
-        let before = self.ledger.incarnation();
-        let Delta { incarnation, from, to, .. } = delta;
-        let lacks_versions = delta.changes.iter().any(|change| change.state == Some(ClaimState::READY));
-        let repeated = self.repeat_from.map(|_| delta.clone());
-        let mut changes = self.apply(delta)?;
-        if incarnation < before {
-            return Ok(changes);
-        }
-        let filled = repeated.iter().flat_map(|delta| self.ledger.fill_in(delta));
-        changes.extend(filled.map(|key| IndexChange { key, after: Some(HolderState::Ready) }));
-        let repeat_from = match (sender, self.repeat_from.filter(|_| incarnation == before)) {
-            (Sender::Relay, known) if lacks_versions => Some(known.map_or(from, |known| known.min(from))),
-            (Sender::Writer, Some(known)) if from <= known => Some(known.max(to)),
-            (_, known) => known,
-        };
-        self.repeat_from = repeat_from.filter(|version| *version < self.ledger.version());
-        Ok(changes)
     }
 
     /// Applies a delta and returns the node's state for every key that it concerned, each key once.
@@ -208,16 +164,11 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
     use crate::core::registry::LedgerWriter;
 
-    /// Takes the next `limit` changes, which a relay sends without versions. Returns whether there were any.
-    fn read(replica: &mut Replica, writer: &LedgerWriter, sender: Sender, limit: usize) -> bool {
-        let Some(delta) = writer.ledger().delta_since(&replica.position_for(sender), limit) else { return false };
-        replica.receive(if sender == Sender::Relay { delta.without_versions() } else { delta }, sender).unwrap();
-        true
+    fn read(replica: &mut Replica, writer: &LedgerWriter) {
+        replica.apply(writer.ledger().delta_since(&replica.ledger().position(), 9).unwrap()).unwrap();
     }
 
     /// A node had `a`, `b` and `c`, restarted, and has claimed `a` again. Returns its ledger, a copy that has followed
@@ -229,11 +180,11 @@ mod tests {
         for name in ["a", "b", "c"] {
             writer.set(&key(name), ClaimState::READY);
         }
-        read(&mut early, &writer, Sender::Writer, 9);
+        read(&mut early, &writer);
         writer = LedgerWriter::new(Incarnation(2), LedgerOptions::default());
         writer.set(&key("a"), ClaimState::READY);
-        read(&mut early, &writer, Sender::Writer, 9);
-        read(&mut late, &writer, Sender::Writer, 9);
+        read(&mut early, &writer);
+        read(&mut late, &writer);
         (writer, early, late)
     }
 
@@ -260,45 +211,11 @@ mod tests {
         let in_flight = early.presumed_for(asked, None, 9);
         writer.set(&key("b"), ClaimState::READY);
         writer.remove(&key("b"));
-        read(&mut late, &writer, Sender::Writer, 9);
+        read(&mut late, &writer);
         assert_eq!(late.presume(asked, in_flight), []);
         assert_eq!(early.presumed_for(late.presumption().unwrap(), None, 9), []);
         writer.mark_scanned();
-        read(&mut late, &writer, Sender::Writer, 9);
+        read(&mut late, &writer);
         assert_eq!(late.presumption(), None, "a settled copy asks for nothing");
-    }
-
-    proptest! {
-        #[test]
-        fn the_writer_repeats_the_versions_that_a_relay_dropped(
-            steps in proptest::collection::vec((0..12u8, 0..6u8, 1..4usize), 0..80),
-        ) {
-            let options = || LedgerOptions { tombstones_kept_min: 1, ..LedgerOptions::default() };
-            let mut writer = LedgerWriter::new(Incarnation(1), options());
-            let mut replica = Replica::new(options());
-            for (step, (kind, key, limit)) in (2..).zip(steps) {
-                let key = Key::new(format!("key/{key}")).unwrap();
-                match kind {
-                    0 => writer = LedgerWriter::new(Incarnation(step), options()),
-                    1 => {
-                        writer.set(&key, ClaimState::READY);
-                    }
-                    2..6 => {
-                        writer.set(&key, ClaimState::Ready(DataVersion::of_unknown_age(step.to_le_bytes())));
-                    }
-                    6..8 => {
-                        writer.remove(&key);
-                    }
-                    8 => {
-                        let _ = read(&mut replica, &writer, Sender::Writer, limit);
-                    }
-                    _ => {
-                        let _ = read(&mut replica, &writer, Sender::Relay, limit);
-                    }
-                }
-            }
-            prop_assert!((0..20).any(|_| !read(&mut replica, &writer, Sender::Writer, 1)), "the repetition ends");
-            prop_assert!(replica.ledger().claims().eq(writer.ledger().claims()));
-        }
     }
 }

@@ -10,7 +10,7 @@ use super::{
     Copied, HolderState,
     follow::Known,
     ledger::{ApplyError, Delta, LedgerOptions},
-    replica::{IndexChange, Presumed, Presumption, Replica, Sender},
+    replica::{IndexChange, Presumed, Presumption, Replica},
 };
 use crate::{
     core::membership::View,
@@ -55,17 +55,11 @@ impl Replicas {
     ///
     /// # Errors
     /// The delta does not apply; nothing is changed.
-    pub(crate) fn apply(
-        &mut self,
-        view: &View,
-        name: &NodeName,
-        delta: Delta,
-        sender: Sender,
-    ) -> Result<Vec<IndexChange>, ApplyError> {
+    pub(crate) fn apply(&mut self, view: &View, name: &NodeName, delta: Delta) -> Result<Vec<IndexChange>, ApplyError> {
         let counts = view.member(name).is_some() && !self.of_reported.contains_key(name);
         let replicas = if counts { &mut self.of_members } else { &mut self.of_reported };
         let replica = replicas.entry(name.clone()).or_insert_with(|| Replica::new(self.options.clone()));
-        let changes = replica.receive(delta, sender)?;
+        let changes = replica.apply(delta)?;
         Ok(if counts { changes } else { Vec::new() })
     }
 
@@ -136,7 +130,7 @@ mod tests {
 
         let mut replicas = Replicas::new(LedgerOptions::default());
         let reported = view(false).with_reported_dead([name("b")].into());
-        assert_eq!(replicas.apply(&reported, &name("b"), delta.clone(), Sender::Relay), Ok(Vec::new()));
+        assert_eq!(replicas.apply(&reported, &name("b"), delta.clone()), Ok(Vec::new()));
         assert_eq!(replicas.get(&name("b")).unwrap().state(&key), Some(HolderState::Fetching), "for those who ask");
         assert_eq!((replicas.of_members().count(), replicas.count_listed(&reported)), (0, Vec::new()));
 
@@ -145,7 +139,7 @@ mod tests {
         assert_eq!((replicas.of_members().count(), replicas.strangers(&view(false))), (1, vec![name("b")]));
 
         replicas.remove(&name("b"));
-        replicas.apply(&reported, &name("b"), delta, Sender::Relay).unwrap();
+        replicas.apply(&reported, &name("b"), delta).unwrap();
         assert_eq!(replicas.count_listed(&view(false)), [], "it is not reported any more");
         assert!(replicas.get(&name("b")).is_none());
     }

@@ -40,23 +40,14 @@ pub(crate) struct Group {
     pub(crate) participants: Vec<Participant>,
     /// Those that have stepped aside, and are left out because a substitute stays. This node may be one of them.
     pub(crate) absent: BTreeMap<Participant, Absence>,
-    /// The live members of release 0.3.0 or earlier, which do not announce their services.
-    pub(crate) legacy: Vec<NodeName>,
     /// Equal on two nodes if they see the same participants.
     pub(crate) digest: u64,
-    /// The digest of a node that knows no absences, such as an observer of release 0.6.0.
-    pub(crate) digest_of_all: u64,
     /// Equal on two nodes if they also see the same hosts.
     pub(crate) placement: u64,
     /// Empty unless the service is a durable actor type.
     pub(crate) stores: Stores,
-    /// Whether all participants place actors by those reports.
-    pub(crate) respects_stores: bool,
-    /// A host that would deliver no messages of durable actors.
-    pub(crate) host_without_messages: Option<NodeName>,
-    /// The members that are out of hosting. It is empty if that would leave no host, or if a member would not respect it.
+    /// The members that are out of hosting. It is empty if that would leave no host.
     excused: Vec<NodeName>,
-    respects_absences: bool,
     version: u16,
 }
 
@@ -76,11 +67,9 @@ enum Fitness {
 impl Group {
     pub(crate) fn new(view: Arc<View>, id: &ServiceId) -> Self {
         let mut participants = Vec::new();
-        let mut legacy = Vec::new();
         for member in view.alive().filter(|member| !member.observer) {
             let versions = member.services().filter(|(name, _)| *name == id.name);
             participants.extend(versions.map(|(_, version)| Participant::of(member, version)));
-            legacy.extend(member.is_legacy_host().then(|| member.name.clone()));
         }
         let actor = id.name.strip_prefix("actor/");
         let reports = view.alive().filter_map(|member| {
@@ -88,22 +77,13 @@ impl Group {
             Some((member.name.clone(), report))
         });
         let stores = Stores::new(reports);
-        let respects_stores =
-            legacy.is_empty() && participants.iter().all(|it| view.supports(&it.node, Capability::STORES));
-        let mut nodes = participants.iter().map(|it| &it.node).chain(&legacy);
-        let host_without_messages = nodes.find(|node| !view.supports(node, Capability::MESSAGES)).cloned();
         let mut group = Self {
-            respects_absences: view.respects_absences(),
-            digest_of_all: hasher_of(&participants).finish(),
             view,
             participants,
             absent: BTreeMap::new(),
-            legacy,
             digest: 0,
             placement: 0,
             stores,
-            respects_stores,
-            host_without_messages,
             excused: Vec::new(),
             version: id.version,
         };
@@ -123,7 +103,7 @@ impl Group {
 
     fn hasher(&self) -> SipHasher13 {
         let mut hasher = hasher_of(&self.participants);
-        for participant in self.participants.iter().filter(|_| self.respects_absences) {
+        for participant in &self.participants {
             let returns = self.view.member(&participant.node).map_or(0, Member::returns);
             if returns > 0 {
                 hasher.write(participant.node.as_str().as_bytes());
@@ -154,7 +134,7 @@ impl Group {
     }
 
     fn is_aside(&self, node: &NodeName) -> bool {
-        self.respects_absences && self.view.supports(node, Capability::ASIDE)
+        self.view.supports(node, Capability::ASIDE)
     }
 
     /// Returns this node's participant, if it is left out.
@@ -180,27 +160,24 @@ impl Group {
     /// taken out, or that is aside, does only if no better one stays.
     fn excuse(&self) -> Vec<NodeName> {
         let nodes = || self.participants.iter().map(|participant| &participant.node);
-        if !self.legacy.is_empty() || !nodes().all(|node| self.view.supports(node, Capability::HOSTING)) {
-            return Vec::new();
-        }
         let is_staying = |it: &&Participant| it.version == self.version && self.is_candidate(&it.node);
         let best = self.participants.iter().filter(is_staying).map(|it| self.fitness(&it.node)).min();
         let worst_host = best.unwrap_or(Fitness::FailingAndOut).min(Fitness::FailingAndOut);
         nodes().filter(|node| self.fitness(node) > worst_host).cloned().collect()
     }
 
-    /// Returns whether `node` serves, or will. Release 0.5.0 also counts a member without weight.
+    /// Returns whether `node` serves, or will.
     fn is_candidate(&self, node: &NodeName) -> bool {
-        self.view.is_staying(node) && (!self.respects_stores || self.view.member(node).is_some_and(Member::is_eligible))
+        self.view.is_staying(node) && self.view.member(node).is_some_and(Member::is_eligible)
     }
 
     fn fitness(&self, node: &NodeName) -> Fitness {
-        let would_host = self.respects_absences && self.view.supports(node, Capability::WOULD_HOST);
+        let would_host = self.view.supports(node, Capability::WOULD_HOST);
         let is_out = self.view.supports(node, Capability::NO_ACTORS) && !would_host;
-        if self.respects_stores && self.stores.differs(node) {
+        if self.stores.differs(node) {
             return Fitness::OtherStore;
         }
-        match (self.respects_stores && self.stores.is_failing(node), is_out) {
+        match (self.stores.is_failing(node), is_out) {
             (false, false) if would_host => Fitness::Aside,
             (false, false) => Fitness::Fit,
             (false, true) => Fitness::Out,
@@ -217,7 +194,7 @@ impl Group {
             .chain(self.absent.keys())
             .map(|it| &it.node)
             .filter(|node| *node != self.view.me());
-        self.respects_stores && others.any(|node| self.is_candidate(node) && self.fitness(node) < Fitness::Failing)
+        others.any(|node| self.is_candidate(node) && self.fitness(node) < Fitness::Failing)
     }
 
     /// Returns the participant with this group's own version on `node`.
@@ -245,8 +222,7 @@ impl Group {
         self.participants.iter().filter(move |other| other.node != *self.view.me() && !is_separate(other.version))
     }
 
-    /// Lists the nodes that may host the actor of `key`, best first. A legacy member assumes that every node has every
-    /// actor type, so all nodes assume that while one is alive.
+    /// Lists the nodes that may host the actor of `key`, best first.
     pub(crate) fn hosts(&self, key: &Key) -> impl Iterator<Item = &NodeName> {
         self.serving(key).filter(|node| self.may_host(node))
     }
@@ -258,7 +234,7 @@ impl Group {
 
     fn may_host(&self, node: &NodeName) -> bool {
         let knows_members = !self.is(self.view.me(), MemberState::Joining);
-        knows_members && !self.excused.contains(node) && (!self.legacy.is_empty() || self.on(node).is_some())
+        knows_members && !self.excused.contains(node) && self.on(node).is_some()
     }
 
     /// Decides where the actor of `key` belongs. Its state goes to another version only if its own has no host left.

@@ -163,7 +163,7 @@ impl Slot {
             (_, None) => Step::Done,
             (Place::At(node, version), Some(parked)) => Step::Offer(node.clone(), *version, parked.clone()),
             (Place::Here | Place::Undecided, Some(_)) => Step::Wait,
-            (Place::Nowhere, Some(_)) => self.take().map_or(Step::Done, Step::Abandon),
+            (Place::Nowhere, Some(_)) => self.parked.take().map_or(Step::Done, Step::Abandon),
         }
     }
 
@@ -233,23 +233,9 @@ impl Slot {
         self.stopped(grant.predecessor.map(|handoff| Handoff { fence: grant.fence, ..handoff }))
     }
 
-    /// Accepts state that a legacy member has pushed. Returns state that has lost against a higher fence.
-    pub(crate) fn receive(&mut self, handoff: Handoff) -> Option<Handoff> {
-        match self.offered(handoff.fence, MeetingRule::HigherFence) {
-            Verdict::Keep => self.park(handoff),
-            Verdict::Taken => None,
-            Verdict::Superseded => Some(handoff),
-        }
-    }
-
     /// Removes the parked state if it has this fence.
     pub(crate) fn release(&mut self, fence: u64) -> Option<Handoff> {
         self.parked.take_if(|parked| parked.fence == fence)
-    }
-
-    /// Removes the parked state.
-    pub(crate) fn take(&mut self) -> Option<Handoff> {
-        self.parked.take()
     }
 
     fn park(&mut self, handoff: Handoff) -> Option<Handoff> {

@@ -13,8 +13,6 @@ use crate::{
 pub(crate) enum Unreachable {
     #[error("no node has that type; register it with NodeBuilder::durable")]
     NoHost,
-    #[error("its host {0} runs release 0.5.0 or earlier; finish the upgrade")]
-    OldHost(NodeName),
     #[error("it has another store on {0}; give both types the same one")]
     OtherStore(NodeName),
     #[error("its store on {0} has no tables for messages")]
@@ -56,9 +54,6 @@ pub(crate) fn check(
     identity: Option<u64>,
     local: Option<StoreReport>,
 ) -> Result<(), Unreachable> {
-    if let Some(node) = &group.host_without_messages {
-        return Err(Unreachable::OldHost(node.clone()));
-    }
     let me = group.view.me();
     let others = group.stores.reports().filter(|(node, _)| *node != me);
     let live = others.chain(local.map(|report| (me, report)));

@@ -9,7 +9,7 @@ use crate::{
     route_error::{Attempt, AttemptError, FailureKind},
 };
 
-/// The outcome. Its [`FailureKind`] travels after the reply, where older nodes do not look.
+/// The outcome. Its [`FailureKind`] travels after the reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ensured {
     /// These nodes have it.

@@ -83,7 +83,7 @@ pub(crate) fn lane_for(first: Lane, work: &Work) -> Lane {
 impl Lanes {
     pub(crate) fn new(config: &NodeConfig, machine: Resources) -> Self {
         let lanes = Lane::ALL.map(|lane| {
-            let scheduler = FairScheduler::new(Shares::of(lane, config, machine), config.stalled_fetch_patience);
+            let scheduler = FairScheduler::new(Shares::of(lane, config, machine), config.fetch_stall_timeout);
             LaneState { scheduler, started: 0, queued: Duration::ZERO, bottleneck: None }
         });
         Self { lanes, keys: BTreeMap::new() }

@@ -211,7 +211,7 @@ impl FromRequestParts<Arc<State>> for ToDeny {
         let principal = principal(parts);
         let typed = typed.or_else(|problem| principal.authorize_deny(ALL).and(Err(problem)))?;
         // This check comes before the search for held keys.
-        let first = client.normalize_rule(&typed).map_or_else(|_| typed.clone(), |mut it| it.patterns.remove(0));
+        let first = client.normalize_rule(&typed).map_or_else(|_| typed.clone(), |mut it| it.remove(0));
         principal.authorize_deny(first.as_str())?;
         let mut patterns =
             if is_removal { client.rules_to_remove(&typed)? } else { client.rules_to_add(&typed).await? };

@@ -22,13 +22,16 @@ use crate::{
     util::plural::counted,
 };
 
-/// The files that define [`Rights`].
+/// The files that define [`Rights`]. Start from [`RightsFiles::default`].
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct RightsFiles {
     /// The access [`Rules`]. Without them, only the operator has rights.
     pub rules: Option<PathBuf>,
     /// The subjects' token hashes, one [`token_line`](crate::gateway::token_line) each.
     pub tokens: Option<PathBuf>,
+    /// The JSON Web Tokens to accept.
+    pub jwt: Option<JwtConfig>,
 }
 
 /// Which JSON Web Tokens a gateway accepts. The `sub` claim names the subject, and `groups` its groups.
@@ -80,31 +83,24 @@ impl JwtConfig {
 pub struct Rights(Arc<Reloadable<Policy>>);
 
 impl Rights {
-    /// Reads the files.
+    /// Reads the files. Makes no network request.
     ///
     /// # Errors
-    /// A file is unreadable or invalid. The error names the file, and the line and column of a syntax error.
+    /// A file is unreadable or invalid, or `jwt` has no [issuer](JwtConfig::issuer). The error names the file, and the line and
+    /// column of a syntax error.
     pub fn read(files: RightsFiles) -> io::Result<Self> {
-        Self::read_normalized(files, None, str::to_owned)
-    }
-
-    /// Reads the files, and also accepts the tokens that `jwt` describes. Makes no network request.
-    ///
-    /// # Errors
-    /// As [`Rights::read`], or `jwt` has no [issuer](JwtConfig::issuer).
-    pub fn read_with_jwt(files: RightsFiles, jwt: JwtConfig) -> io::Result<Self> {
-        Self::read_normalized(files, Some(jwt), str::to_owned)
+        Self::read_normalized(files, str::to_owned)
     }
 
     /// Reads the files, and the rules as [`Rules::read_normalized`] does.
     ///
     /// # Errors
-    /// See [`Rights::read_with_jwt`].
+    /// See [`Rights::read`].
     pub fn read_normalized(
         files: RightsFiles,
-        jwt: Option<JwtConfig>,
         normalize: impl Fn(&str) -> String + Send + 'static,
     ) -> io::Result<Self> {
+        let jwt = files.jwt.clone();
         if jwt.as_ref().is_some_and(|jwt| jwt.verifier.issuer.as_deref().is_none_or(str::is_empty)) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,

@@ -49,7 +49,7 @@ use crate::{
         auth::{access::Peer, certificate::subject_of},
         reloadable::{POLL_INTERVAL, Reloadable, file_error},
     },
-    syntax::{x509::expiry_times, read_pem},
+    syntax::{read_pem, x509::expiry_times},
     util::header::header_value,
 };
 

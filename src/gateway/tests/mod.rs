@@ -163,7 +163,7 @@ async fn node(seeds: Vec<String>) -> (Node, Arc<Echo>) {
     let config = NodeConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
         profile: Profile::local(),
-        request_patience: Duration::from_secs(2),
+        request_timeout: Duration::from_secs(2),
         seeds,
         ..NodeConfig::default()
     };
@@ -229,7 +229,7 @@ async fn front_beside_a_holder(key: &str) -> (TestGateway, Node) {
         profile: Profile::local(),
         replicas: 1,
         // A busy machine needs several seconds for hundreds of requests at once.
-        request_patience: Duration::from_secs(20),
+        request_timeout: Duration::from_secs(20),
         seeds,
         ..NodeConfig::default()
     };

@@ -27,7 +27,7 @@ fn rules(folder: &Path) -> impl FnOnce(GatewayBuilder) -> GatewayBuilder {
     std::fs::write(folder.join("rules"), RULES).unwrap();
     let lines = ["alice", "bob", "carol", "watcher", "drainer"].map(|name| token_line(name, name));
     std::fs::write(folder.join("tokens"), lines.join("\n")).unwrap();
-    let rights = Rights::read(RightsFiles { rules, tokens }).unwrap();
+    let rights = Rights::read(RightsFiles { rules, tokens, jwt: None }).unwrap();
     |gateway| gateway.rights(rights)
 }
 
@@ -221,10 +221,10 @@ async fn a_signed_token_counts_until_it_expires() {
     let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": encode(key.public_key().as_ref()) }] });
     std::fs::write(folder.path().join("keys"), keys.to_string()).unwrap();
     std::fs::write(folder.path().join("rules"), "@staff read a/*\n").unwrap();
-    let files = RightsFiles { rules: Some(folder.path().join("rules")), tokens: None };
+    let files = |jwt| RightsFiles { rules: Some(folder.path().join("rules")), tokens: None, jwt: Some(jwt) };
     let jwt = JwtConfig::from_file(folder.path().join("keys"), "datad");
-    assert!(Rights::read_with_jwt(files.clone(), jwt.clone()).unwrap_err().to_string().contains("need an issuer"));
-    let rights = Rights::read_with_jwt(files, jwt.issuer("us")).unwrap();
+    assert!(Rights::read(files(jwt.clone())).unwrap_err().to_string().contains("need an issuer"));
+    let rights = Rights::read(files(jwt.issuer("us"))).unwrap();
     let front = front_with(|gateway| gateway.rights(rights)).await;
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
     for (expires, status) in [(now + 60, 200), (now - 600, 401)] {

@@ -10,15 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Ensured,
-    refusal::Rejection,
-    reports::KeyReport,
-    revision::{
-        REVISION_CAUSES, REVISION_CONCERNS, REVISION_FAILOVER, REVISION_LISTINGS, REVISION_PRESUMED, REVISION_REMOVALS,
-        REVISION_SUSPICIONS, REVISION_VALIDATE, REVISION_VERDICTS, REVISION_VERSIONS,
-    },
-};
+use super::{Ensured, refusal::Rejection, reports::KeyReport, revision::REVISION_REMOVALS};
 use crate::{
     core::{
         balancer::ReadReport,
@@ -33,6 +25,7 @@ use crate::{
     },
     key::{Key, NodeName},
     provider::{Answer, AtLeast, DataVersion, Scope, tier::Chain},
+    route_error::FailureKind,
 };
 
 /// A call to one node.
@@ -61,16 +54,6 @@ pub(crate) struct Ensure {
     /// How often the call may still be passed on.
     pub(crate) hops: u8,
     /// Fingerprint of the ring that the caller planned with.
-    pub(crate) ring: u64,
-}
-
-/// As [`Ensure`], but the node asks the origin even if it remembers that the origin did not give
-/// the key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Create {
-    pub(crate) key: Key,
-    pub(crate) timeout_ms: u32,
-    pub(crate) hops: u8,
     pub(crate) ring: u64,
 }
 
@@ -119,14 +102,7 @@ pub(crate) struct PullCatalog {
     pub(crate) after: Option<Key>,
 }
 
-/// Asks a node to hand over the keys that only it holds, and to leave.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Drain {
-    pub(crate) force: bool,
-    pub(crate) timeout_ms: u32,
-}
-
-/// The answer to [`Drain`].
+/// What a drain has achieved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Drained {
     /// Whether the node left.
@@ -227,11 +203,7 @@ pub(crate) enum FetchKind {
     Refresh,
 }
 
-/// As [`Validate`], in place of the caller. The node does not fail over.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ValidateInstead(pub(crate) Validate);
-
-/// As [`Validate`] or [`ValidateInstead`], for a part of the key.
+/// A [`Validate`] for a part of the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ValidateScope {
     pub(crate) call: Validate,
@@ -239,7 +211,7 @@ pub(crate) struct ValidateScope {
     pub(crate) may_fail_over: bool,
 }
 
-/// As [`ValidateScope`], which always waits briefly.
+/// Asks for a [`ValidateScope`], and says how long to wait for the origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ValidateWaiting {
     pub(crate) call: ValidateScope,
@@ -314,7 +286,7 @@ pub(crate) struct SpacePage {
     pub(crate) next: Option<Key>,
 }
 
-/// Like [`Drain`]. The reply also counts the unchecked keys, which are then not among the remaining ones.
+/// The terms of a [`DrainCounted`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DrainUntil {
     pub(crate) force: bool,
@@ -347,10 +319,11 @@ pub(crate) struct LoopCheck {
     pub(crate) chain: Chain,
 }
 
-/// As [`Ensure`] or [`Create`], on behalf of a particular caller.
+/// Asks for an [`Ensure`] on behalf of a particular caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EnsureFor {
     pub(crate) call: Ensure,
+    /// Whether the node asks the origin even if it remembers that the origin did not give the key.
     pub(crate) is_create: bool,
     pub(crate) demand: Demand,
     /// Whether to reply as soon as the running update can be read.
@@ -419,7 +392,7 @@ pub(crate) enum Offered {
     NoSpace,
 }
 
-/// Like [`DrainUntil`], with more counts in the reply.
+/// Asks a node to hand over the keys that only it holds, and to leave.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DrainCounted(pub(crate) DrainUntil);
 
@@ -476,33 +449,38 @@ pub(crate) struct SmallExport {
     pub(crate) body: bytes::Bytes,
 }
 
+/// The content of a variant that no node sends. bincode numbers variants by position, so deleting one would turn each later one into
+/// another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Unused {}
+
 /// A call as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
-    Ensure(Ensure),
+    Unused0(Unused),
     Refresh(Refresh),
     Pull(Pull),
     Vouch(Vouch),
     Intend(Intend),
     PullCatalog(PullCatalog),
-    Drain(Drain),
+    Unused6(Unused),
     Explain(Explain),
     PullGone(PullGone),
     Copy(KeepCopy),
-    Create(Create),
+    Unused10(Unused),
     Progress(Progress),
     Renew(Renew),
     Events(Events),
     PullPresumed(PullPresumed),
-    Validate(Validate),
+    Unused15(Unused),
     KeyActivity(KeyActivity),
     FailingKeys(FailingKeys),
     FetchInstead(FetchInstead),
-    ValidateInstead(ValidateInstead),
+    Unused19(Unused),
     Reaches(Reaches),
     Health(Health),
     FreeSpace(FreeSpace),
-    DrainUntil(DrainUntil),
+    Unused23(Unused),
     Usage(Usage),
     ZoneReads(ZoneReads),
     LoopCheck(LoopCheck),
@@ -517,7 +495,7 @@ pub(crate) enum Call {
     Recall(Recall),
     DeletedKeys(DeletedKeys),
     Store(Store),
-    ValidateScope(ValidateScope),
+    Unused38(Unused),
     Space(Space),
     Stays(Stays),
     Concerns(Concerns),
@@ -538,66 +516,19 @@ impl Call {
     /// The call as a peer of this revision understands it; `None` if it does not.
     pub(crate) fn for_revision(self, revision: u16) -> Option<Self> {
         match self {
-            Self::Renew(Renew { key, timeout_ms, .. }) if revision < REVISION_VERSIONS => {
-                Some(Self::Refresh(Refresh { key, from: Vec::new(), timeout_ms }))
-            }
-            Self::ValidateListing(call) if revision < REVISION_LISTINGS => Self::from(call.0).for_revision(revision),
-            Self::ValidateWaiting(ValidateWaiting { call, .. }) if revision < REVISION_VERDICTS => {
-                let older = match (call.scope.is_all(), call.may_fail_over) {
-                    (true, true) => Self::Validate(call.call),
-                    (true, false) => Self::ValidateInstead(ValidateInstead(call.call)),
-                    (false, _) => Self::ValidateScope(call),
-                };
-                older.for_revision(revision)
-            }
-            Self::EnsureSparse(call) if revision < REVISION_CONCERNS => Self::EnsureFor(call).for_revision(revision),
-            Self::EnsureFor(EnsureFor { call, is_create, .. }) if revision < self.since() => {
-                let Ensure { key, timeout_ms, hops, ring } = call.clone();
-                Some(if is_create { Self::Create(Create { key, timeout_ms, hops, ring }) } else { Self::Ensure(call) })
-            }
-            Self::Intend(Intend { mut records }) if revision < REVISION_REMOVALS => {
-                records.retain(|record| knows(revision, record));
+            call if revision >= REVISION_REMOVALS => Some(call),
+            Self::LastConfirmed(_) => None,
+            Self::Intend(Intend { mut records }) => {
+                records.retain(|record| !is_removal(record));
                 (!records.is_empty()).then_some(Self::Intend(Intend { records }))
             }
-            call => (revision >= call.since()).then_some(call),
-        }
-    }
-
-    /// The first revision that knows it.
-    pub(super) fn since(&self) -> u16 {
-        match self {
-            Self::Renew(_) | Self::Events(_) => REVISION_VERSIONS,
-            Self::PullPresumed(_) => REVISION_PRESUMED,
-            Self::Validate(_) | Self::KeyActivity(_) | Self::FailingKeys(_) => REVISION_VALIDATE,
-            Self::FetchInstead(_) | Self::ValidateInstead(_) | Self::Reaches(_) => REVISION_FAILOVER,
-            Self::Health(_) | Self::FreeSpace(_) | Self::DrainUntil(_) | Self::Usage(_) => REVISION_VALIDATE,
-            Self::ZoneReads(_) => REVISION_VALIDATE,
-            Self::Space(_) => REVISION_CAUSES,
-            Self::Stays(_) | Self::Missed(_) | Self::Concerns(_) | Self::EnsureSparse(_) => REVISION_CONCERNS,
-            Self::ExportBatch(_) => REVISION_CONCERNS,
-            Self::ValidateListing(_) => REVISION_LISTINGS,
-            Self::Suspect(_) => REVISION_SUSPICIONS,
-            Self::LastConfirmed(_) => REVISION_REMOVALS,
-            Self::ValidateWaiting(_) | Self::AskOrigin(_) | Self::HasFailed(_) | Self::FailedCheck(_) => {
-                REVISION_VERDICTS
-            }
-            Self::Remember(_) | Self::Recall(_) | Self::DeletedKeys(_) | Self::Store(_) => REVISION_CAUSES,
-            Self::EnsureFor(_) | Self::Bottlenecks(_) | Self::LoopCheck(_) | Self::ValidateScope(_) => REVISION_CAUSES,
-            Self::Service(_) | Self::ShareReads(_) | Self::Offer(_) | Self::DrainCounted(_) | Self::EndBackoffs(_) => {
-                REVISION_CAUSES
-            }
-            _ => 0,
+            call => Some(call),
         }
     }
 }
 
-/// Returns whether a peer of this revision can read `record`.
-fn knows(revision: u16, record: &Record) -> bool {
-    match record.intent.register() {
-        Register::Pin | Register::Forget => true,
-        Register::Deny => revision >= REVISION_CAUSES,
-        Register::Removal => revision >= REVISION_REMOVALS,
-    }
+fn is_removal(record: &Record) -> bool {
+    record.intent.register() == Register::Removal
 }
 
 /// The answer to a [`Call`] as it travels.
@@ -610,7 +541,7 @@ pub(crate) enum Reply {
     /// Written down.
     Intended,
     Catalog(Box<Page>),
-    Drained(Drained),
+    Unused6(Unused),
     Explained(Box<KeyReport>),
     /// Written down, but the node knows a later intent for the same key, of this time.
     Superseded(HlcTimestamp),
@@ -624,7 +555,7 @@ pub(crate) enum Reply {
     Reaches(bool),
     Health(Box<Report>),
     FreeSpace(u64),
-    DrainedUntil((Drained, u64)),
+    Unused19(Unused),
     Usage(usage::Report),
     Noted(()),
     IsLoop(bool),
@@ -649,17 +580,20 @@ impl Reply {
     /// The answer as a peer of this revision understands it.
     pub(crate) fn for_revision(self, revision: u16) -> Self {
         match self {
-            Self::Delta(delta) if revision < REVISION_VERSIONS => {
-                Self::Delta(delta.map(|delta| Box::new(delta.without_versions())))
-            }
-            Self::Validated(Validated::Stale(StaleReason::Revoked)) if revision < REVISION_VERDICTS => {
-                Self::Validated(Validated::Stale(StaleReason::Denied))
-            }
             Self::Catalog(mut page) if revision < REVISION_REMOVALS => {
-                page.records.retain(|record| knows(revision, record));
+                page.records.retain(|record| !is_removal(record));
                 Self::Catalog(page)
             }
             other => other,
+        }
+    }
+
+    /// Returns the cause of a failure. It travels after the reply, which has no field for it.
+    pub(crate) fn failure_kind(&mut self) -> Option<&mut FailureKind> {
+        let (Self::Ensured(ensured) | Self::Validated(Validated::UpdateFailed(ensured))) = self else { return None };
+        match ensured {
+            Ensured::Forbidden(_, kind) | Ensured::Failed { kind, .. } | Ensured::Later { kind, .. } => Some(kind),
+            Ensured::Ready(_) | Ensured::NotFound | Ensured::Pending => None,
         }
     }
 }
@@ -693,14 +627,10 @@ macro_rules! requests {
 }
 
 requests! {
-    Call::Ensure(Ensure) => Reply::Ensured(Ensured),
-    Call::Create(Create) => Reply::Ensured(Ensured),
     Call::Refresh(Refresh) => Reply::Ensured(Ensured),
     Call::Copy(KeepCopy) => Reply::Ensured(Ensured),
     Call::Renew(Renew) => Reply::Ensured(Ensured),
-    Call::Validate(Validate) => Reply::Validated(Validated),
     Call::FetchInstead(FetchInstead) => Reply::Ensured(Ensured),
-    Call::ValidateInstead(ValidateInstead) => Reply::Validated(Validated),
     Call::Reaches(Reaches) => Reply::Reaches(bool),
     Call::KeyActivity(KeyActivity) => Reply::Activity(Activity),
     Call::FailingKeys(FailingKeys) => Reply::FailingKeys(Vec<(Key, String)>),
@@ -712,8 +642,6 @@ requests! {
     Call::PullPresumed(PullPresumed) => Reply::Presumed(Presumed),
     Call::PullCatalog(PullCatalog) => Reply::Catalog(Box<Page>),
     Call::PullGone(PullGone) => Reply::Gone(GoneMembers),
-    Call::Drain(Drain) => Reply::Drained(Drained),
-    Call::DrainUntil(DrainUntil) => Reply::DrainedUntil((Drained, u64)),
     Call::Health(Health) => Reply::Health(Box<Report>),
     Call::FreeSpace(FreeSpace) => Reply::FreeSpace(u64),
     Call::Bottlenecks(Bottlenecks) => Reply::Bottlenecks(Vec<Bottleneck>),
@@ -725,7 +653,6 @@ requests! {
     Call::Remember(Remember) => Reply::Noted(()),
     Call::Recall(Recall) => Reply::Recalled(Option<Answer>),
     Call::DeletedKeys(DeletedKeys) => Reply::FailingKeys(Vec<(Key, String)>),
-    Call::ValidateScope(ValidateScope) => Reply::Validated(Validated),
     Call::ValidateWaiting(ValidateWaiting) => Reply::Validated(Validated),
     Call::ValidateListing(ValidateListing) => Reply::Validated(Validated),
     Call::AskOrigin(AskOrigin) => Reply::CheckFailure(Option<StaleReason>),
@@ -763,7 +690,8 @@ impl NodeRequest for EnsureFor {
     fn read(reply: Reply) -> Result<FetchState, Reply> {
         match reply {
             Reply::Readable(node) => Ok(FetchState::Readable(node)),
-            other => Ensure::read(other).map(FetchState::Ended),
+            Reply::Ensured(ensured) => Ok(FetchState::Ended(ensured)),
+            other => Err(other),
         }
     }
 }
@@ -794,25 +722,18 @@ impl NodeRequest for Intend {
 mod tests {
     use super::*;
 
-    fn key() -> Key {
-        Key::new("a/b").unwrap()
+    #[test]
+    fn the_last_release_gets_no_call_that_it_does_not_know() {
+        let call = Call::from(LastConfirmed { key: Key::new("a/b").unwrap(), scope: Scope::all() });
+        assert_eq!(call.clone().for_revision(REVISION_REMOVALS - 1), None);
+        assert_eq!(call.clone().for_revision(REVISION_REMOVALS), Some(call));
     }
 
     #[test]
-    fn an_older_peer_gets_no_call_that_it_does_not_know() {
-        let call = Call::from(Validate { key: key(), max_age_ms: 0 });
-        assert_eq!(call.clone().for_revision(REVISION_VALIDATE - 1), None);
-        assert_eq!(call.clone().for_revision(REVISION_VALIDATE), Some(call));
-    }
-
-    #[test]
-    fn a_peer_without_verdicts_gets_the_validations_that_it_knows() {
-        let plain = Validate { key: key(), max_age_ms: 0 };
-        let call = ValidateScope { call: plain.clone(), scope: Scope::all(), may_fail_over: true };
-        let call = Call::from(ValidateWaiting { call, wait: Wait::Verdict });
-        assert_eq!(call.for_revision(REVISION_VERDICTS - 1), Some(plain.into()));
-        let stale = |reason| Reply::Validated(Validated::Stale(reason));
-        assert_eq!(stale(StaleReason::Revoked).for_revision(REVISION_VERDICTS - 1), stale(StaleReason::Denied));
+    fn an_unused_call_is_malformed() {
+        for number in [0, 6, 10, 15, 19, 23, 38] {
+            assert!(crate::util::codec::decode::<Call>(&[number, 1, b'k', 0, 0, 0]).is_err(), "{number}");
+        }
     }
 
     #[test]

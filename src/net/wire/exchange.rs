@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    refusal::Rejection,
-    revision::{REVISION_FAILOVER, REVISION_VERSIONS},
-};
+use super::refusal::Rejection;
 use crate::key::{Key, NodeName};
 
 /// What a request is for.
@@ -28,15 +25,6 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// The first revision that knows it.
-    pub(crate) fn since(&self) -> u16 {
-        match self {
-            Self::Serve | Self::Export | Self::Relay { .. } | Self::Part => 0,
-            Self::Message { .. } => REVISION_VERSIONS,
-            Self::RelayExport { .. } => REVISION_FAILOVER,
-        }
-    }
-
     /// The same for a member that passes the request on to `to`.
     pub(crate) fn through(&self, to: NodeName) -> Self {
         match self {

@@ -50,7 +50,6 @@ fn the_wire_form_of_every_message_is_pinned() {
         StreamHeader::Call(request.into())
     }
     pinned(&StreamHeader::Hello(hello.clone()), "0001026e3105007f00000107");
-    pinned(&call(Ensure { key: key.clone(), timeout_ms: 300, hops: 2, ring: 7 }), "010003612f62fb2c010207");
     let from = vec![name.clone()];
     pinned(&call(Refresh { key: key.clone(), from, timeout_ms: 1 }), "010103612f6201026e3101");
     pinned(&call(Pull { node: name.clone(), position }), "0102026e31010203");
@@ -62,8 +61,6 @@ fn the_wire_form_of_every_message_is_pinned() {
     let intents = "0303612f62fb2c0102026e31000303612f62fb2c0102026e310103612f62fb2c0102026e3102";
     pinned(&call(Intend { records: records.clone() }), &format!("0104{intents}"));
     pinned(&call(PullCatalog { after: Some(key.clone()) }), "01050103612f62");
-    pinned(&call(Drain { force: true, timeout_ms: 300 }), "010601fb2c01");
-    pinned(&Reply::Drained(Drained { left: true, remaining: 2, keys: vec![key.clone()] }), "0601020103612f62");
     pinned(&call(Explain { key: key.clone() }), "010703612f62");
     let data = Data { version: Some("v".into()), bytes: Some(3), updated_ms: None };
     let report = KeyReport {
@@ -82,7 +79,6 @@ fn the_wire_form_of_every_message_is_pinned() {
     pinned(&Reply::Refused(busy), "0307fb2c01");
     pinned(&call(PullGone), "0108");
     pinned(&call(KeepCopy { key: key.clone() }), "010903612f62");
-    pinned(&call(Create { key: key.clone(), timeout_ms: 300, hops: 2, ring: 7 }), "010a03612f62fb2c010207");
     let gone = GoneMember { name: name.clone(), incarnation: 5, address: advertise, weight: 100, left: true, age_s: 9 };
     let removed = RemovedMember { name: name.clone(), incarnation: 5, age_s: 300 };
     let gone = vec![gone];
@@ -182,8 +178,6 @@ fn the_wire_form_of_reads_and_handoffs_is_pinned() {
 #[test]
 fn the_wire_form_of_validations_is_pinned() {
     use crate::core::router::{StaleReason, Validated};
-    let validate = calls::Validate { key: Key::new("a/b").unwrap(), max_age_ms: 300 };
-    pinned(&StreamHeader::Call(validate.into()), "010f03612f62fb2c01");
     let fresh = Validated::Fresh { version: "1.2-0a0b0c0d".parse().unwrap(), age_ms: 7 };
     pinned(&Reply::Validated(fresh), "0d000c312e322d306130623063306407");
     pinned(&Reply::Validated(Validated::Stale(StaleReason::Unchecked)), "0d0105");
@@ -206,12 +200,8 @@ fn the_wire_form_of_failovers_is_pinned() {
     use crate::core::router::Validated;
     let key = Key::new("a/b").unwrap();
     let node = NodeName::new("n1").unwrap();
-    let fetch = calls::FetchInstead { key: key.clone(), kind: calls::FetchKind::Refresh, timeout_ms: 7 };
+    let fetch = calls::FetchInstead { key, kind: calls::FetchKind::Refresh, timeout_ms: 7 };
     pinned(&StreamHeader::Call(fetch.into()), "011203612f620207");
-    pinned(
-        &StreamHeader::Call(calls::ValidateInstead(calls::Validate { key, max_age_ms: 7 }).into()),
-        "011303612f6207",
-    );
     pinned(&StreamHeader::Call(calls::Reaches { node: node.clone() }.into()), "0114026e31");
     pinned(&Reply::Reaches(true), "1001");
     pinned(&Purpose::RelayExport { to: node.clone() }, "05026e31");
@@ -224,11 +214,9 @@ fn calls_of_the_operator_tools_have_not_changed() {
     let call = |call: super::Call| StreamHeader::Call(call);
     pinned(&call(calls::Health.into()), "0115");
     pinned(&call(calls::FreeSpace.into()), "0116");
-    pinned(&call(calls::DrainUntil { force: true, timeout: calls::DrainTimeout::Stalled(7) }.into()), "0117010107");
     let report = crate::core::health::Report { is_scanning: true, vanished: Some(5), ..Default::default() };
     pinned(&Reply::Health(report.into()), "1100010000000000010500");
     pinned(&Reply::FreeSpace(9), "1209");
-    pinned(&Reply::DrainedUntil((calls::Drained { left: false, remaining: 2, keys: Vec::new() }, 3)), "1300020003");
 }
 
 #[test]
@@ -257,8 +245,7 @@ fn the_wire_form_of_demands_and_bottlenecks_is_pinned() {
         Demand { consumer: Consumer::Client(7), can_bypass: true, dependents: [key.clone()].into(), is_sparse: false };
     let call = Ensure { key: key.clone(), timeout_ms: 9, hops: 1, ring: 2 };
     let call = super::calls::EnsureFor { call, is_create: false, demand, until_readable: true };
-    let sparse = super::calls::Call::EnsureSparse(call.clone());
-    assert_eq!(sparse.for_revision(9), Some(call.clone().into()));
+    pinned(&StreamHeader::Call(Call::EnsureSparse(call.clone())), "012b01610901020000070101016101");
     pinned(&StreamHeader::Call(call.into()), "011b01610901020000070101016101");
     pinned(&Reply::Readable(NodeName::new("n").unwrap()), "17016e");
     let lane = crate::provider::Lane::Large;
@@ -273,9 +260,6 @@ fn the_wire_form_of_answers_is_pinned() {
     let answer = Some(crate::provider::Answer { status: 200, reason: "r".into(), origin: "o".into() });
     pinned(&Call::from(Remember { key: key.clone(), answer }), "22016b01c80172016f");
     pinned(&Call::from(super::calls::Store { key: key.clone(), content: "c".into() }), "25016b0163");
-    let call = super::calls::Validate { key: key.clone(), max_age_ms: 0 };
-    let scope = ["p"].into_iter().collect();
-    pinned(&Call::from(super::calls::ValidateScope { call, scope, may_fail_over: true }), "26016b0001017001");
     pinned(&Reply::Stored(true), "1d01");
     pinned(&Call::from(Recall { key }), "23016b");
     pinned(&Call::from(DeletedKeys(FailingKeys { prefix: "k".into(), after: None })), "24016b00");

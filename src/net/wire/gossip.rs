@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::revision::{GOSSIP_BYTES_MAX, REVISION_COMPRESSED_GOSSIP};
+use super::revision::GOSSIP_BYTES_MAX;
 use crate::util::codec::CodecError;
 
 /// Compressing a smaller message would save at most one packet.
@@ -15,9 +15,9 @@ const LEVEL: i32 = 1;
 /// The start of a Zstandard frame. chitchat's messages start with a different magic number.
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// Encodes a message for a peer of this revision. The result is never longer than the message.
-pub(crate) fn encode(message: Bytes, revision: u16) -> Bytes {
-    if revision < REVISION_COMPRESSED_GOSSIP || message.len() < COMPRESS_BYTES_MIN {
+/// Encodes a message. The result is never longer than the message.
+pub(crate) fn encode(message: Bytes) -> Bytes {
+    if message.len() < COMPRESS_BYTES_MIN {
         return message;
     }
     match zstd::bulk::compress(&message, LEVEL) {
@@ -42,21 +42,17 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
-    use crate::net::wire::{REVISION, REVISION_OLDEST};
 
     fn compressible(length: usize) -> Bytes {
         vec![7; length].into()
     }
 
     #[test]
-    fn large_messages_are_compressed_only_for_peers_that_support_it() {
+    fn large_messages_are_compressed() {
         for message in [COMPRESS_BYTES_MIN, GOSSIP_BYTES_MAX].map(compressible) {
-            let frame = encode(message.clone(), REVISION);
+            let frame = encode(message.clone());
             assert!(frame.len() < 100);
             assert_eq!(decode(frame).unwrap(), message);
-            for revision in REVISION_OLDEST..=7 {
-                assert_eq!(encode(message.clone(), revision), message);
-            }
         }
     }
 
@@ -66,7 +62,7 @@ mod tests {
         let noise = (0..GOSSIP_BYTES_MAX).map(|_| rng.random::<u8>()).collect();
         let real = ChitchatMessage::BadCluster.serialize_to_vec().into();
         for message in [compressible(COMPRESS_BYTES_MIN - 1), noise, real] {
-            assert_eq!(encode(message.clone(), REVISION), message);
+            assert_eq!(encode(message.clone()), message);
             assert_eq!(decode(message.clone()).unwrap(), message);
         }
     }
@@ -76,9 +72,9 @@ mod tests {
         let too_long = compressible(GOSSIP_BYTES_MAX + 1);
         let without_declared_size = zstd::encode_all(&too_long[..], LEVEL).unwrap();
         assert!(decode(without_declared_size.into()).is_err());
-        assert!(decode(encode(too_long, REVISION)).is_err());
+        assert!(decode(encode(too_long)).is_err());
 
-        let frame = encode(compressible(GOSSIP_BYTES_MAX), REVISION);
+        let frame = encode(compressible(GOSSIP_BYTES_MAX));
         assert!(decode(frame.repeat(2).into()).is_err());
         for length in MAGIC.len()..frame.len() {
             assert!(decode(frame.slice(..length)).is_err(), "{length}");

@@ -27,7 +27,7 @@ impl Hello {
             return Ok(());
         }
         Err(format!(
-            "{name} uses protocol revision {revision}, but {REVISION_OLDEST} is required; upgrade it to 0.1.0 first"
+            "{name} uses protocol revision {revision}, but {REVISION_OLDEST} is required; upgrade all nodes to 0.7.0 first, or stop them all"
         ))
     }
 }
@@ -48,14 +48,13 @@ pub(crate) enum HelloRefusal {
     /// A live node has that name already.
     #[error("a live node at {at} is already called {name}")]
     NameInUse { name: NodeName, at: SocketAddr },
-    /// An older start of a node that has started again since.
+    /// No node sends this. It keeps the numbers of the variants that follow.
     #[error("a newer incarnation of {name} is known")]
     Stale { name: NodeName },
     /// Too many connections from that name.
     #[error("too many connections")]
     TooMany,
-    /// As [`HelloRefusal::Stale`], with the known incarnation, so that the dialler can start again
-    /// with a later one.
+    /// An older start of a node that has started again since. With the known incarnation, the dialler can take a later one.
     #[error("incarnation {incarnation} of {name} is known, which is newer")]
     Outdated { name: NodeName, incarnation: u64 },
 }

@@ -3,7 +3,7 @@
 //! Compatibility: the ALPN name carries the major version; within it, variants and messages are
 //! only ever appended, and the golden bytes in the tests pin what exists. A node that gets a
 //! variant it does not know answers [`Rejection::Malformed`], so version N talks to N-1 by not
-//! using what N-1 lacks ([`Hello::revision`] tells which that is). From revision 6 on, nodes skip
+//! using what N-1 lacks ([`Hello::revision`] tells which that is). Nodes skip
 //! fields that they do not know at the end of a message, and what they do not know of a claim.
 //!
 //! ```text
@@ -19,7 +19,6 @@
 //! ```
 
 pub(crate) mod calls;
-pub(crate) mod compat;
 mod exchange;
 #[cfg(test)]
 mod golden;
@@ -39,10 +38,7 @@ pub(crate) use self::{
     hello::{Hello, HelloRefusal, HelloReply},
     members::{MemberNews, MemberSeen},
     refusal::Rejection,
-    revision::{
-        ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_CONCERNS, REVISION_OLDEST, REVISION_PRESUMED,
-        REVISION_PREVIOUS_RELEASE, REVISION_TRACED_CALLS, REVISION_VERSIONS,
-    },
+    revision::{ALPN, GOSSIP_BYTES_MAX, REVISION, REVISION_OLDEST},
 };
 /// A record of an intent is its own wire form: it is plain data, made to travel.
 pub(crate) use crate::core::catalog::Record;
@@ -66,17 +62,4 @@ pub(crate) enum StreamHeader {
     MultiplexPaired(multiplex::PairId),
     /// Carries only those large replies.
     LargeReplies(multiplex::PairId),
-}
-
-impl StreamHeader {
-    /// The first revision that knows it.
-    pub(crate) fn since(&self) -> u16 {
-        match self {
-            Self::Hello(_) | Self::Feed(_) | Self::Watch => 0,
-            Self::Multiplex => REVISION_CONCERNS,
-            Self::MultiplexPaired(_) | Self::LargeReplies(_) => revision::REVISION_PAIRS,
-            Self::Call(call) => call.since(),
-            Self::Exchange(head) => head.purpose.since(),
-        }
-    }
 }

@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::revision::REVISION_VERDICTS;
-
 /// Why a node refuses a call or a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Rejection {
@@ -30,14 +28,4 @@ pub(crate) enum Rejection {
     /// The node was asked to pass a request on, and has not sent it, because it has no connection to the target.
     #[error("it cannot reach the node either: {0}")]
     NotForwarded(String),
-}
-
-impl Rejection {
-    /// Returns the rejection as a peer of this revision understands it.
-    pub(crate) fn for_revision(self, revision: u16) -> Self {
-        match self {
-            Self::NotForwarded(reason) if revision < REVISION_VERDICTS => Self::Unreachable(reason),
-            rejection => rejection,
-        }
-    }
 }

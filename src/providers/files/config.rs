@@ -1,11 +1,11 @@
 //! Settings and setup errors of the files provider.
 
-use std::{fmt, io, path::PathBuf, sync::Arc};
+use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use url::Url;
 
 use crate::providers::{
-    AllowList, OriginCredentials,
+    AllowList, OriginCredentials, UpstreamUrls,
     credentials::{Secret, take_user},
     origin::{
         client::{OriginHttp, Target},
@@ -16,6 +16,7 @@ use crate::providers::{
 
 /// The settings of a [`Files`](super::Files) provider. Start from [`FilesConfig::new`].
 #[derive(Clone)]
+#[non_exhaustive]
 pub struct FilesConfig {
     /// A directory, or a URL: `file:///directory`, `https://host/path`, `s3://bucket/path`. S3
     /// takes its credentials and endpoint from the usual `AWS_*` variables. A plain HTTP server
@@ -39,6 +40,14 @@ pub struct FilesConfig {
     pub key_depth: Option<usize>,
     /// Which keys may be fetched. All by default.
     pub allow: AllowList,
+    /// Where symbolic links in a source directory may point. The default is [`Symlinks::WithinFolder`] while the allow
+    /// list has patterns, and [`Symlinks::WithinSource`] otherwise. Choose the former if clients have rights by folder.
+    pub symlinks: Option<Symlinks>,
+    /// How long clients wait for the disk after a file of up to 1 MiB has been downloaded and verified. They then get it from
+    /// memory, before the key is held. By default they wait until it is durable.
+    pub commit_wait: Option<Duration>,
+    /// The nodes between which to fail over, if the source is on one of them.
+    pub upstream_urls: Option<UpstreamUrls>,
 }
 
 impl FilesConfig {
@@ -53,6 +62,9 @@ impl FilesConfig {
             hidden: false,
             key_depth: None,
             allow: AllowList::everything(),
+            symlinks: None,
+            commit_wait: None,
+            upstream_urls: None,
         }
     }
 
@@ -72,7 +84,7 @@ impl FilesConfig {
             authorization,
             credentials: Some(self.credentials.clone()),
             private_origins: self.private_origins,
-            upstreams: Arc::default(),
+            upstreams: self.upstream_urls.clone().map(Arc::new),
             hosts: Arc::default(),
         })
     }
@@ -89,6 +101,16 @@ impl fmt::Debug for FilesConfig {
             .field("allow", &self.allow)
             .finish_non_exhaustive()
     }
+}
+
+/// Where a symbolic link in a source directory may point; see [`FilesConfig::symlinks`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Symlinks {
+    /// Only below the folder that contains the link, so that access to one folder gives no access to another.
+    WithinFolder,
+    /// Anywhere in the source directory.
+    WithinSource,
 }
 
 /// Which files are split into blocks; see [`Files::with_blocks`](crate::providers::Files::with_blocks). Nodes may differ in

@@ -291,7 +291,6 @@ async fn copy_from(
     held: &Held,
     draft: &Draft,
 ) -> Result<Manifest, UpdateError> {
-    // Peers of earlier releases ignore the query.
     let path = if held.contents.is_empty() { WITH_CONTENT } else { "/manifest" };
     let mut body = send(key, peer, context, get(path), StatusCode::OK).await?;
     let mut bytes = Vec::new();
@@ -327,7 +326,7 @@ async fn copy_from(
             let sums = manifest.object_of(sha256).map(|object| object.sums.clone()).unwrap_or_default();
             let parts = multi_source::read(holders.collect(), size, parts_of(key, sha256, sums, context));
             match draft.write(parts, expected, None).await {
-                // Peers of earlier releases do not serve ranges.
+                // The peer that has sent the manifest may still have the content.
                 Err(UpdateError::Unavailable(reason)) => tracing::debug!(%key, reason, "falling back to a single peer"),
                 written => {
                     written?;

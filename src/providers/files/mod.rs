@@ -47,7 +47,6 @@ mod web_tests;
 
 pub(crate) use self::upstream::{Filter, KeptHeaders, Upstream};
 pub use self::{
-    config::{BlockConfig, FilesConfig, FilesError},
+    config::{BlockConfig, FilesConfig, FilesError, Symlinks},
     setup::Files,
-    source::Symlinks,
 };

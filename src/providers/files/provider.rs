@@ -177,7 +177,7 @@ impl Provider for Files {
         Ok(self.cache.remove(key).await?)
     }
 
-    fn is_shared(&self, request: &http::request::Parts) -> bool {
+    fn is_cacheable(&self, request: &http::request::Parts) -> bool {
         request.method == Method::GET
     }
 
@@ -198,12 +198,12 @@ impl Provider for Files {
         resolve_stub(key, &request, response, |head| async move { self.respond(key, &head).await }).await
     }
 
-    async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
+    async fn head_from_origin(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
         self.head_from_source(key, request).await
     }
 
     /// Streams downloads to clients as they arrive. Copies from a directory are fast enough to wait for.
-    fn meanwhile(&self, _key: &Key, request: &Parts, _body: &[u8]) -> MissPolicy {
+    fn miss_policy(&self, _key: &Key, request: &Parts, _body: &[u8]) -> MissPolicy {
         let comes_in_parts = request.method == Method::GET
             && !request.headers.contains_key(SHA256)
             && !matches!(self.source, Source::Directory { .. });

@@ -6,7 +6,7 @@ use super::{
     cache::Cache,
     config::{BlockConfig, FilesConfig, FilesError},
     downloads::Downloads,
-    source::{Source, Symlinks},
+    source::Source,
     upstream::Upstream,
 };
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     key::Key,
     provider::{Block, Freshness, Mount, RemovalPolicy, UpdateError},
     providers::{
-        AllowList, Origin, UpstreamUrls,
+        AllowList, Origin,
         key_store::KeyStore,
         origin::{client::OriginHttp, error::Access},
         parts::Incoming,
@@ -119,6 +119,7 @@ impl Files {
     ///
     /// # Errors
     /// See [`FilesError`].
+    #[doc(hidden)]
     pub fn keep_on(
         origin: impl Origin,
         data: impl Into<PathBuf>,
@@ -132,31 +133,6 @@ impl Files {
     #[must_use]
     pub fn with_memory_bytes(self, bytes: u64) -> Self {
         self.cache.memory.resize(bytes);
-        self
-    }
-
-    /// Limits how long clients wait for the disk after a file of up to 1 MiB has been downloaded and verified. They then
-    /// get it from memory, before the key is held. By default they wait until it is durable.
-    #[must_use]
-    pub fn with_commit_wait(mut self, wait: Duration) -> Self {
-        self.commit_wait = Some(wait);
-        self
-    }
-
-    /// Sets where symbolic links in a source directory may point. The default is [`Symlinks::WithinFolder`] while the allow
-    /// list has patterns, and [`Symlinks::WithinSource`] otherwise. Choose the former if clients have rights by folder.
-    #[must_use]
-    pub fn with_symlinks(mut self, symlinks: Symlinks) -> Self {
-        if let Source::Directory(directory) = &mut self.source {
-            directory.symlinks = Some(symlinks);
-        }
-        self
-    }
-
-    /// Fails over between these nodes, if the source is on one of them.
-    #[must_use]
-    pub fn with_upstreams(self, upstreams: &UpstreamUrls) -> Self {
-        self.source.set_upstreams(upstreams);
         self
     }
 
@@ -193,7 +169,7 @@ impl Files {
             removal_policies: RemovalPolicies::default(),
             cache: Arc::new(cache),
             incoming: Incoming::default(),
-            commit_wait: None,
+            commit_wait: config.commit_wait,
             mount: None,
         })
     }

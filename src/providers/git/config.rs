@@ -1,16 +1,16 @@
 //! The git provider's settings and setup errors.
 
-use std::{fmt, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt, io, num::NonZeroUsize, path::PathBuf, time::Duration};
 
-use super::process::version::GitVersion;
-use crate::providers::{AllowList, OriginCredentials, programs::default_concurrency};
+use super::{process::version::GitVersion, push::PushPolicy};
+use crate::providers::{AllowList, OriginCredentials, UpstreamUrls, programs::default_concurrency};
 
 /// The default size of the pack cache.
 const CACHE_BYTES: u64 = 1 << 30;
 
-/// The settings of a [`Git`](super::Git) provider. Start from [`GitConfig::new`]. Freshness and the contents of mirrors
-/// are set by methods of the provider, such as [`with_max_age`](super::Git::with_max_age).
+/// The settings of a [`Git`](super::Git) provider. Start from [`GitConfig::new`].
 #[derive(Clone)]
+#[non_exhaustive]
 pub struct GitConfig {
     /// The origin of a key: an `http`, `https`, `ssh` or `file` URL that contains `{key}` once, either as its host and
     /// path (`https://{key}.git`) or within its path (`https://github.com/{key}.git`). Credentials in the URL are sent
@@ -52,6 +52,24 @@ pub struct GitConfig {
     /// How long a transfer may stall before it is aborted, in whole seconds. The default is 5 minutes, because an
     /// origin can take that long to prepare a large pack.
     pub stall: Duration,
+    /// The maximum age of reference listings, by key prefix. The longest matching prefix applies, and an empty one matches all
+    /// keys. The default is zero: each listing reflects all pushes that completed before it.
+    pub max_ages: BTreeMap<String, Duration>,
+    /// Prefixes of references that are kept out of mirrors, such as `refs/pull/`. Existing mirrors lose them at their next
+    /// update. The default branch is always mirrored. Use the same prefixes on all nodes.
+    pub excluded_refs: Vec<String>,
+    /// Whether a requested object that no advertised reference reaches is fetched from the origin by id. On by default.
+    pub fetch_by_id: bool,
+    /// The number of components in the key of every repository, including the host if keys have one. With it, GitHub's
+    /// `REPOSITORY/raw/...` and `REPOSITORY/archive/...` work without `/-/`. Use the same depth on all nodes.
+    pub repository_depth: Option<NonZeroUsize>,
+    /// Whether archives expand `export-subst` placeholders, from which tools such as setuptools-scm take a version. An
+    /// archive then also depends on the repository's tags and on the version of git. Off by default.
+    pub export_subst: bool,
+    /// What happens to pushes, LFS uploads and LFS locks. By default they are redirected to the origin.
+    pub push: PushPolicy,
+    /// The nodes between which to fail over, for origins that are on one of them.
+    pub upstream_urls: Option<UpstreamUrls>,
 }
 
 impl GitConfig {
@@ -71,6 +89,13 @@ impl GitConfig {
             cache_bytes: CACHE_BYTES,
             unreachable_kept: Duration::from_secs(14 * 24 * 60 * 60),
             stall: Duration::from_secs(300),
+            max_ages: BTreeMap::new(),
+            excluded_refs: Vec::new(),
+            fetch_by_id: true,
+            repository_depth: None,
+            export_subst: false,
+            push: PushPolicy::default(),
+            upstream_urls: None,
         }
     }
 }

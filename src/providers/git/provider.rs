@@ -66,7 +66,7 @@ impl Provider for Git {
     }
 
     fn may_fetch(&self, key: &Key) -> Result<(), String> {
-        self.origin.allowed(&self.read_as(key)).map(drop).map_err(|error| error.to_string())
+        self.origin.allowed(&self.acl_key(key)).map(drop).map_err(|error| error.to_string())
     }
 
     fn may_fetch_some(&self, pattern: &Key) -> Result<(), String> {
@@ -90,7 +90,7 @@ impl Provider for Git {
         }
         let mut response =
             Write::parse(key, request, body)?.respond(self.origin.allowed(key), self.push, has_cluster_token);
-        if let Some(upstreams) = self.origin.upstreams.load_full() {
+        if let Some(upstreams) = self.origin.upstreams.clone() {
             response.extensions_mut().insert::<Arc<dyn Relocate>>(upstreams);
         }
         Some(response)
@@ -103,7 +103,7 @@ impl Provider for Git {
         }
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
             GitRequest::Advertisement | GitRequest::UploadPack | GitRequest::Bundle => None,
-            GitRequest::Batch | GitRequest::Object if self.has_lfs(&self.read_as(key)) => None,
+            GitRequest::Batch | GitRequest::Object if self.has_lfs(&self.acl_key(key)) => None,
             GitRequest::Batch | GitRequest::Object => Some(lfs::refusal(StatusCode::NOT_IMPLEMENTED, NO_LFS)),
             // Only the gateway can tell whether a redirect is safe.
             GitRequest::Push | GitRequest::Locks => {
@@ -154,7 +154,7 @@ impl Provider for Git {
     async fn update(&self, key: &Key, mut context: UpdateContext) -> Result<(), UpdateError> {
         // With a maximum age, no check would notice what is missing.
         context.may_be_partial &= self.freshness.max_age(key).is_zero();
-        self.origin.allowed(&self.read_as(key))?;
+        self.origin.allowed(&self.acl_key(key))?;
         context.note_validates();
         let resource = self.resource(key);
         let changed = match context.peers() {
@@ -171,7 +171,7 @@ impl Provider for Git {
         exists_at_origin(self.resource(key).probe_origin().await)
     }
 
-    async fn admits(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
+    async fn authorize(&self, key: &Key, credential: Option<&HeaderValue>) -> Result<Admission, UpdateError> {
         let Ok(remote) = path::check(key).and_then(|()| self.origin.origins.remote(key)) else {
             return Ok(Admission::Refused);
         };
@@ -221,7 +221,7 @@ impl Provider for Git {
         Ok(removed?)
     }
 
-    fn is_shared(&self, request: &http::request::Parts) -> bool {
+    fn is_cacheable(&self, request: &http::request::Parts) -> bool {
         let is_streamed = match self.browser.split(request.uri.path()) {
             Some(split) => split.is_streamed(),
             None => path::classify(&request.method, request.uri.path(), request.uri.query()) == GitRequest::Object,
@@ -252,7 +252,7 @@ impl Provider for Git {
         }
     }
 
-    fn meanwhile(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
+    fn miss_policy(&self, _key: &Key, request: &http::request::Parts, body: &[u8]) -> MissPolicy {
         match path::classify(&request.method, request.uri.path(), request.uri.query()) {
             _ if self.browser.split(request.uri.path()).is_some() => match self.browser.route(request) {
                 Some(Ok(route)) if route.reads_one_tree() => MissPolicy::Part { on: true },
@@ -267,7 +267,7 @@ impl Provider for Git {
         self.resource(key).serve_part(request).await
     }
 
-    fn begin(
+    fn begin_response(
         &self,
         _key: &Key,
         request: &Request<Bytes>,
@@ -281,7 +281,7 @@ impl Provider for Git {
         self.resource(key).serve(Caller::Peer, request).await
     }
 
-    fn measures(&self) -> Vec<Metric> {
+    fn metrics(&self) -> Vec<Metric> {
         let running = self.mirrors.program.running();
         let help = "Running git processes, excluding their children";
         let processes = Metric { name: "git_processes", help, value: running, is_total: false };

@@ -16,7 +16,7 @@ use crate::{
     providers::parts::plain,
 };
 
-/// What a node does with pushes, LFS uploads and LFS locks; see [`Git::with_push`](super::Git::with_push).
+/// What a node does with pushes, LFS uploads and LFS locks; see [`GitConfig::push`](super::GitConfig::push).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PushPolicy {

@@ -71,7 +71,7 @@ impl Scoped for Git {
 
     /// With a maximum age, a client that requires a commit relies on the full update to move the branches too.
     fn fetches_parts(&self, key: &Key) -> bool {
-        self.mirrors.fetches_by_id() && self.freshness.max_age(key).is_zero()
+        self.mirrors.fetch_by_id && self.freshness.max_age(key).is_zero()
     }
 
     async fn fetch_part(&self, key: &Key, part: &str, context: &UpdateContext) -> Result<DataVersion, UpdateError> {

@@ -3,13 +3,11 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    num::NonZeroUsize,
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use url::Url;
@@ -35,7 +33,7 @@ use crate::{
     fs::{Durable, FileSystem, Os},
     key::Key,
     provider::{RemovalPolicy, StalePolicy},
-    providers::{UpstreamUrls, key_store::KeyStore, origin::identity, removal_policies::RemovalPolicies},
+    providers::{key_store::KeyStore, origin::identity, removal_policies::RemovalPolicies},
     util::ttl_map::TtlMap,
 };
 
@@ -83,6 +81,14 @@ fn origin_settings(default: &str, overrides: &[(String, String)]) -> BTreeMap<St
     overrides.chain([("git".to_owned(), default)]).filter_map(describe).collect()
 }
 
+fn ref_filter(excluded: &[String]) -> Result<Arc<RefFilter>, GitError> {
+    let mut filter = RefFilter::default();
+    for prefix in excluded {
+        filter.exclude(prefix).map_err(|reason| GitError::ExcludedRefs { prefix: prefix.clone(), reason })?;
+    }
+    Ok(Arc::new(filter))
+}
+
 impl fmt::Debug for Git {
     /// Omits the templates, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -110,8 +116,10 @@ impl Git {
     ///
     /// # Errors
     /// See [`GitError`].
+    #[doc(hidden)]
     pub fn open_on(config: GitConfig, files: Arc<dyn FileSystem>, tools: Arc<dyn Tools>) -> Result<Self, GitError> {
         let origins = Origins::parse(&config.template, &config.origins, config.private_origins)?;
+        let ref_filter = ref_filter(&config.excluded_refs)?;
         let at = |error| GitError::Data { path: config.data.clone(), error };
         let store = Arc::new(KeyStore::open_on(&config.data, Durable::on(files)).map_err(at)?);
         let program = Program::new(tools, &store.durable, store.root(), &config).map_err(at)?;
@@ -134,7 +142,7 @@ impl Git {
             tokens: Tokens::default(),
             private_origins: config.private_origins,
             program: program.clone(),
-            upstreams: Arc::default(),
+            upstreams: config.upstream_urls.map(Arc::new),
             hosts: Arc::default(),
             has_ls_refs: TtlMap::new(ORIGINS_MAX).into(),
             hidden_causes: TtlMap::new(ORIGINS_MAX).into(),
@@ -152,8 +160,8 @@ impl Git {
             unreachable_kept,
             stall,
             origin: origin.clone(),
-            ref_filter: ArcSwap::default(),
-            fetch_by_id: true.into(),
+            ref_filter,
+            fetch_by_id: config.fetch_by_id,
             activities: Activities::default(),
             first_packs: FirstPacks::default(),
             findings: Findings::default(),
@@ -162,8 +170,9 @@ impl Git {
             maintenance: Maintenance::new(stop.clone()),
             snapshots: Snapshots::default(),
         };
-        let (freshness, removal_policies, push, relays) = Default::default();
-        let browser = Browser::new(&mirrors, backend.queue.clone());
+        let mut browser = Browser::new(&mirrors, backend.queue.clone());
+        browser.depth = config.repository_depth;
+        browser.export_subst = config.export_subst;
         let origin_settings = origin_settings(&config.template, &config.origins);
         Ok(Self {
             origin,
@@ -173,49 +182,12 @@ impl Git {
             backend,
             exports,
             browser,
-            freshness,
-            removal_policies,
+            freshness: FreshnessPolicy { max_ages: config.max_ages, serves_stale: false.into() },
+            removal_policies: RemovalPolicies::default(),
             lfs,
-            push,
-            relays,
+            push: config.push,
+            relays: Relays::default(),
         })
-    }
-
-    /// Declares that the key of every repository has `depth` components, including the host if keys have one. GitHub's
-    /// `REPOSITORY/raw/...` and `REPOSITORY/archive/...` then work without `/-/`. Use the same depth on all nodes.
-    #[must_use]
-    pub fn with_repository_depth(mut self, depth: NonZeroUsize) -> Self {
-        self.browser.depth = Some(depth);
-        self
-    }
-
-    /// Sets whether archives expand `export-subst` placeholders, from which tools such as setuptools-scm take a version. An
-    /// archive then also depends on the repository's tags and on the version of git. Off by default.
-    #[must_use]
-    pub fn with_export_subst(mut self, enabled: bool) -> Self {
-        self.browser.export_subst = enabled;
-        self
-    }
-
-    /// Fails over between these nodes, for origins that are on one of them.
-    #[must_use]
-    pub fn with_upstreams(self, upstreams: &UpstreamUrls) -> Self {
-        self.origin.upstreams.store(Some(Arc::new(upstreams.clone())));
-        self
-    }
-
-    /// Sets what happens to pushes, LFS uploads and LFS locks. By default they are redirected to the origin.
-    #[must_use]
-    pub fn with_push(self, push: PushPolicy) -> Self {
-        Self { push, ..self }
-    }
-
-    /// Sets the maximum age of reference listings for keys that start with `prefix`; the longest matching prefix applies,
-    /// and an empty one matches all keys. The default is zero: each listing reflects all pushes that completed before it.
-    #[must_use]
-    pub fn with_max_age(mut self, prefix: impl Into<String>, max_age: Duration) -> Self {
-        self.freshness.max_ages.insert(prefix.into(), max_age);
-        self
     }
 
     /// Sets what a client gets if a listing cannot be validated. By default it gets an error, unless its URL has the gateway's prefix
@@ -241,25 +213,6 @@ impl Git {
     #[must_use]
     pub fn with_denial_grace(self, grace: Duration) -> Self {
         self.with_removal_policy(move |_| RemovalPolicy::Refuse { grace })
-    }
-
-    /// Sets whether a requested object that no advertised reference reaches is fetched from the origin by id. On by default.
-    #[must_use]
-    pub fn with_fetch_by_id(self, enabled: bool) -> Self {
-        self.mirrors.fetch_by_id.store(enabled, Ordering::Relaxed);
-        self
-    }
-
-    /// Keeps references that start with `prefix`, such as `refs/pull/`, out of mirrors. Existing mirrors lose them at their
-    /// next update. The default branch is always mirrored. Use the same prefixes on all nodes.
-    ///
-    /// # Errors
-    /// [`GitError::ExcludedRefs`] if no valid reference name starts with `prefix`.
-    pub fn without_refs(self, prefix: &str) -> Result<Self, GitError> {
-        let mut filter = RefFilter::clone(&self.mirrors.ref_filter.load());
-        filter.exclude(prefix).map_err(|reason| GitError::ExcludedRefs { prefix: prefix.to_owned(), reason })?;
-        self.mirrors.ref_filter.store(Arc::new(filter));
-        Ok(self)
     }
 
     /// Returns the path of the mirror of `key`, which need not exist.

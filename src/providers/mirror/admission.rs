@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::escape::has_escapes;
-use crate::provider::Feature;
 use crate::{
     key::Key,
     provider::{Cluster, FetchQuota, MountError, UpdateError},
@@ -23,7 +22,7 @@ pub(super) fn admit(
     if (quota.is_none() && !needs_mirror) || cluster.is_held_or_fetching(key) {
         return Ok(());
     }
-    if needs_mirror && let Some(member) = cluster.member_without(Feature::Mirror(mirror)) {
+    if needs_mirror && let Some(member) = cluster.member_without_mirror(mirror) {
         let reason = format!("{member} does not have this mirror yet; upgrade or reconfigure it");
         return Err(UpdateError::Later { reason, after: RETRY_AFTER }.at(cluster.node().clone(), key.clone()).into());
     }

@@ -34,7 +34,7 @@ use crate::{
     fs::Durable,
     key::{Key, KeyError},
     provider::{
-        Block, Body, Feature, HEADER, QUERY, Setting, UpdateError, content,
+        Block, Body, HEADER, QUERY, Setting, UpdateError, content,
         deny::{DenyList, Rule},
         expiry,
         header_names::{EARLIER, REVISED},
@@ -354,9 +354,7 @@ impl Engine {
         let mut fetched = self.classify(&method, key, self.request(method.clone(), key, headers).await).await?;
         fetched = self.filtered(fetched, key, path);
         self.record_move(path, &mut fetched);
-        if fetched.response.status() == StatusCode::NOT_MODIFIED
-            && site.cluster().is_some_and(|it| it.supports(Feature::Revisions))
-        {
+        if fetched.response.status() == StatusCode::NOT_MODIFIED && site.cluster().is_some() {
             fetched.response.headers_mut().remove(header::AGE);
             fetched.store(REVISED.as_str(), "1".to_owned());
         }

@@ -302,7 +302,7 @@ impl Provider for Mirror {
         self.engine.allow.check_pattern(pattern)
     }
 
-    fn is_shared(&self, request: &Parts) -> bool {
+    fn is_cacheable(&self, request: &Parts) -> bool {
         self.files.is_cacheable(request)
     }
 
@@ -310,7 +310,7 @@ impl Provider for Mirror {
         let max_age = match request.headers.get(MAX_AGE) {
             Some(stated) => stated_max_age(stated),
             None if self.files.parent_of(key).is_some() => None,
-            // The request comes from an observer or an earlier release.
+            // The request comes from an observer.
             None => match self.engine.lifetime(key) {
                 Lifetime::Forever => None,
                 Lifetime::Fixed(max_age) | Lifetime::AtMost(max_age) => Some(max_age),
@@ -380,13 +380,13 @@ impl Provider for Mirror {
         Ok(response)
     }
 
-    async fn preview(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
+    async fn head_from_origin(&self, key: &Key, request: &Parts) -> Result<Option<Response<Body>>, UpdateError> {
         self.engine.check(&self.file_of(key))?;
         let (request, ()) = for_object(Request::from_parts(request.clone(), ())).into_parts();
         self.files.head_from_origin(key, &request).await
     }
 
-    fn meanwhile(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
+    fn miss_policy(&self, key: &Key, request: &Parts, body: &[u8]) -> MissPolicy {
         let preset = self.engine.preset;
         let path = self.engine.site.resource(key).path;
         // A link is of no use before it is claimed.

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        DELETED, FRESH, Feature, MountError, Report, UpdateError, VALIDATION,
+        DELETED, FRESH, MountError, Report, UpdateError, VALIDATION,
         deny::{decode_header, is_from_tier},
         header_names::{DENIED, REMOVED},
     },
@@ -31,7 +31,7 @@ const CONCURRENT_CHECKS: usize = 8;
 /// Succeeds if `key`, which its origin lacks, has to be marked as removed.
 pub(super) async fn confirm(engine: &Engine, files: &Files, key: &Key) -> Result<(), UpdateError> {
     let site = &engine.site;
-    let cluster = site.cluster().filter(|cluster| engine.hides_removed(key) && cluster.supports(Feature::Revisions));
+    let cluster = site.cluster().filter(|_| engine.hides_removed(key));
     let cluster = cluster.ok_or(UpdateError::NotFound)?;
     if files.removal(key).await.is_none_or(|mark| mark.is_some_and(|origin| site.is_in_use(&origin))) {
         return Err(UpdateError::NotFound);

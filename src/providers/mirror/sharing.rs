@@ -14,7 +14,6 @@ use super::{
     rules::Lifetime,
     site::{Site, base_name, short_hash},
 };
-use crate::provider::Feature;
 use crate::provider::Setting;
 use crate::{
     key::Key,
@@ -37,7 +36,7 @@ impl Site {
         let is_plain = !self.prefix.is_empty() && base_name(name) == name.as_str();
         is_plain
             && self.cluster().is_some_and(|cluster| {
-                let is_enabled = || cluster.supports(Feature::Content) && !cluster.has(Setting::OwnLimits(name));
+                let is_enabled = || !cluster.has(Setting::OwnLimits(name));
                 !cluster.is_held_or_fetching(name) && (cluster.link_of(name).is_some() || is_enabled())
             })
     }

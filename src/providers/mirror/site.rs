@@ -206,7 +206,7 @@ pub(super) fn base_name(key: &Key) -> &str {
     Resource::parse(key.as_str()).path
 }
 
-/// Builds a GET for the holders of `key`. Members of earlier releases need the key in its path.
+/// Builds a GET for the holders of `key`.
 pub(super) fn request_for(key: &Key) -> Request<Body> {
     let mut path = String::with_capacity(key.as_str().len() + 1);
     path.push('/');

@@ -3,7 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -61,7 +60,7 @@ pub(crate) struct OriginHttp {
     pub(crate) credentials: Option<OriginCredentials>,
     pub(crate) private_origins: bool,
     /// Shared by all clones.
-    pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
+    pub(crate) upstreams: Option<Arc<UpstreamUrls>>,
     pub(crate) hosts: Arc<KnownHosts>,
 }
 
@@ -216,7 +215,7 @@ impl OriginHttp {
                 Ok(response)
             }
         };
-        match self.upstreams.load_full().filter(|nodes| is_origin && nodes.contains(url.as_str())) {
+        match self.upstreams.clone().filter(|nodes| is_origin && nodes.contains(url.as_str())) {
             Some(nodes) => Box::pin(nodes.run(url, |url| attempt(url, Reach::Any), is_server_failure)).await,
             None if is_origin => attempt(url.clone(), self.reach.clone()).await,
             None => attempt(url.clone(), if self.private_origins { Reach::Any } else { Reach::Public }).await,
@@ -225,7 +224,7 @@ impl OriginHttp {
 
     /// Maps a URL on any upstream node to the origin's host.
     fn normalize(&self, url: &Url) -> Url {
-        self.upstreams.load().as_ref().map_or_else(|| url.clone(), |upstreams| upstreams.normalize(url, &self.origin))
+        self.upstreams.as_ref().map_or_else(|| url.clone(), |upstreams| upstreams.normalize(url, &self.origin))
     }
 }
 

@@ -11,7 +11,6 @@ use http_body_util::BodyExt;
 use ring::digest::{Context, SHA256};
 
 use crate::{
-    core::membership::Capability,
     key::Key,
     provider::{
         Block, BlockMap,
@@ -44,7 +43,7 @@ pub(super) struct FileHasher {
 impl Checksums {
     /// Returns the checksums of a file, if it is verified.
     pub(super) async fn load(shared: &Arc<Shared>, map: &BlockMap, digest: &Digest) -> Option<Self> {
-        let key = key_of(shared, map)?;
+        let key = key_of(map)?;
         let heading = heading(map, digest);
         let cached = shared.routing.blocks.checksums().get(&key, shared.context.uptime()).cloned();
         let stored = match cached {
@@ -68,7 +67,7 @@ impl Checksums {
         map: &BlockMap,
         stored: Bytes,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        let key = key_of(shared, map)?;
+        let key = key_of(map)?;
         let shared = shared.clone();
         cache(&shared, key.clone(), stored.clone());
         Some(async move {
@@ -123,8 +122,8 @@ pub(super) fn report_mismatch(shared: &Shared, file: &Key) {
     shared.traffic.usage.meter(file).note_failure(&format!("{name} does not match its digest"));
 }
 
-fn key_of(shared: &Shared, map: &BlockMap) -> Option<Key> {
-    Block::checksums_of(&map.version().file).filter(|_| shared.lookup.view.load().all_support(Capability::CONTENT))
+fn key_of(map: &BlockMap) -> Option<Key> {
+    Block::checksums_of(&map.version().file)
 }
 
 fn heading(map: &BlockMap, digest: &Digest) -> String {

@@ -9,7 +9,7 @@ use futures::stream;
 use http::{HeaderMap, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, info, warn};
@@ -234,12 +234,12 @@ fn for_file(mut error: RouteError, map: &BlockMap) -> RouteError {
 /// by all downloads and rate-limited.
 async fn refresh(shared: &Arc<Shared>, outdated: &BlockMap) -> Result<(), RouteError> {
     let file = &outdated.version().file;
-    let part = AtLeast::Part(hex::encode(Sha256::digest(outdated.to_string())));
+    let part = AtLeast::Part(hex::encode(digest(&SHA256, outdated.to_string().as_bytes())));
     // The map may have come from a fetch that has not been claimed yet.
-    let deadline = Instant::now() + shared.context.config.request_patience;
+    let deadline = Instant::now() + shared.context.config.request_timeout;
     let _ = Box::pin(ensure(shared, &Wanted { deadline, ..Wanted::for_request(file, 0) })).await;
     let holders = shared.lookup.holders_by_preference(file);
-    Box::pin(renew(shared, file, &part, holders, shared.context.config.request_patience)).await?;
+    Box::pin(renew(shared, file, &part, holders, shared.context.config.request_timeout)).await?;
     shared.lookup.index.count_change(file);
     Ok(())
 }

@@ -95,7 +95,7 @@ pub(super) fn prefetch(shared: &Arc<Shared>, block: Key) {
         return;
     }
     let node = shared.clone();
-    let deadline = Instant::now() + shared.context.config.request_patience;
+    let deadline = Instant::now() + shared.context.config.request_timeout;
     shared.context.spawn(async move {
         let _ =
             ensure(&node, &Wanted { deadline, interest: Interest::BACKGROUND, ..Wanted::for_request(&block, 0) }).await;
@@ -171,7 +171,7 @@ async fn checked_from_origin(
 /// Reads from the origin, within its own rate limit and the operator's.
 async fn from_origin(shared: &Shared, Segment { block, range }: &Segment) -> Result<Opened, DirectFailure> {
     let origins = &shared.routing.origins;
-    let limit = shared.context.config.request_patience;
+    let limit = shared.context.config.request_timeout;
     let source = shared.context.provider.as_ref().and_then(|provider| provider.block_source(block));
     let source = source.filter(|_| origins.rate_limit(block).is_none()).ok_or(DirectFailure::Other)?;
     tokio::time::sleep(origins.reserve(block, limit).ok_or(DirectFailure::Other)?).await;

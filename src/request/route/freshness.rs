@@ -7,10 +7,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::state::{Router, ValidationState};
 use crate::{
-    core::{
-        membership::Capability,
-        router::{Awaits, Requirement, StaleReason, Validated},
-    },
+    core::router::{Awaits, Requirement, StaleReason, Validated},
     key::{Key, NodeName},
     net::wire::Ensured,
     provider::{
@@ -172,8 +169,7 @@ impl Router {
             && !headers.contains_key(AT_LEAST)
             && !is_prefetch(headers)
             // A member that delegates reaches no holder, so it could not have one fetch its wants.
-            && (self.may_delegate || self.parts.extensions.get::<FromObserver>().is_some())
-            && self.shared.lookup.view.load().all_support(Capability::EARLY_LISTINGS);
+            && (self.may_delegate || self.parts.extensions.get::<FromObserver>().is_some());
         if is_early { Awaits::Listing } else { Awaits::Copy }
     }
 

@@ -68,7 +68,7 @@ impl Router {
     fn yield_to_relay(&self, declined: CancellationToken) -> impl Future<Output = ()> + use<> {
         let shared = self.shared.clone();
         let key = self.key.clone();
-        let until = Instant::now() + HEAD_START.min(shared.context.config.request_patience / 4);
+        let until = Instant::now() + HEAD_START.min(shared.context.config.request_timeout / 4);
         async move {
             let is_claimed = || shared.lookup.live_holders(&key).iter().any(|(_, state)| *state != HolderState::Failed);
             while !is_claimed() && Instant::now() < until && timeout(RETRY, declined.cancelled()).await.is_err() {}

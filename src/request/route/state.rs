@@ -113,11 +113,11 @@ impl Router {
         let config = &shared.context.config;
         let started = Instant::now();
         let policy = RequestPolicy::new(provider, &parts);
-        let deadline = started + config.request_patience;
+        let deadline = started + config.request_timeout;
         let body = match tokio::time::timeout_at(deadline, Replay::new(body, policy.may_fail_over)).await {
             Ok(body) => body.map_err(|error| RouteError::Request(error.to_string()))?,
             Err(_) => {
-                return Err(RouteError::Request(format!("its body timed out after {:?}", config.request_patience)));
+                return Err(RouteError::Request(format!("its body timed out after {:?}", config.request_timeout)));
             }
         };
         let mut policy = policy.with_freshness(provider, &key, &parts, body.kept().map_or(&[], |body| body));
@@ -201,7 +201,7 @@ impl Router {
     /// Gives the request time for its remaining steps after a long wait.
     pub(super) fn end_long_wait(&mut self) {
         if self.long_wait.take().is_some() {
-            self.deadline = Instant::now() + self.shared.context.config.request_patience;
+            self.deadline = Instant::now() + self.shared.context.config.request_timeout;
         }
     }
 

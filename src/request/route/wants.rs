@@ -5,7 +5,7 @@ use tokio::time::timeout_at;
 
 use super::state::{Router, Served};
 use crate::{
-    core::{membership::Capability, router::Verdict},
+    core::router::Verdict,
     key::NodeName,
     net::wire::Rejection,
     provider::{AT_LEAST, Body, LISTED, SECOND_OPINION, Scope, VALIDATION},
@@ -32,9 +32,6 @@ impl Router {
             self.wait_for_wants();
         }
         let holders = shared.lookup.holders_by_preference(&self.key);
-        if !shared.lookup.view.load().all_support(Capability::EARLY_LISTINGS) {
-            return Ok(None);
-        }
         loop_check::check(&shared, &self.key, &self.parts, || holders.clone()).await?;
         let mut reachable =
             Vec::from_iter(holders.into_iter().filter(|node| !self.attempts.unanswered().contains(node)));

@@ -20,16 +20,12 @@ use crate::{
         services::{Group, report::AppReport},
     },
     key::Key,
-    util::keyed_window::KeyedWindow,
 };
 
 /// The most calls that may wait for one node's actors. Each takes a few kilobytes.
 pub(crate) const ACTOR_CALLS_MAX: usize = 200_000;
 /// How many actors a report reads under one lock.
 pub(crate) const REPORT_SLICE_ACTORS: usize = 1_024;
-/// How many of this node's requests may queue at members of release 0.4.0 beyond one per actor: in total, and for one actor.
-const QUEUED_REQUESTS_MAX: usize = 128;
-const QUEUED_PER_ACTOR_MAX: usize = 32;
 const WATCH_REQUESTS_MAX: usize = 32;
 const ID_VARIANTS: usize = 2_048;
 
@@ -58,8 +54,6 @@ pub(crate) struct ServiceState {
     pub(crate) idle_types: Mutex<BTreeMap<ServiceId, u64>>,
     /// The latest group of each actor type that this node calls, by name and version.
     pub(crate) actor_groups: Mutex<BTreeMap<(&'static str, u16), Arc<Group>>>,
-    /// Limits the requests that queue at other nodes, by actor type and key.
-    pub(crate) actor_requests: KeyedWindow<(&'static str, Key)>,
     /// Limits the requests for watched states that cannot be parked, since each counts as a call at its host.
     pub(crate) watch_requests: Semaphore,
     /// Hashes of recent ids that are enums, each with that of its variant.
@@ -110,7 +104,6 @@ impl Default for ServiceState {
             subscriptions: Mutex::default(),
             absences: Mutex::default(),
             caches: Mutex::default(),
-            actor_requests: KeyedWindow::new(QUEUED_REQUESTS_MAX, QUEUED_PER_ACTOR_MAX),
         }
     }
 }
@@ -126,8 +119,7 @@ impl ServiceState {
         let idle = idle_types.into_iter().map(|(service, claims)| service.idle_capability(claims));
         let excused = self.absences().capabilities(self.is_hosting.load(Ordering::Relaxed));
         let newcomer = self.is_newcomer.load(Ordering::Acquire).then(|| Capability::NEWCOMER.0.to_owned());
-        let stores = if self.announced.is_previous_release { BTreeMap::new() } else { self.stores().clone() };
-        let stores = stores.into_iter().map(|(actor, report)| report.capability(actor));
+        let stores = self.stores().clone().into_iter().map(|(actor, report)| report.capability(actor));
         self.announced.capabilities().chain(idle).chain(excused).chain(newcomer).chain(stores)
     }
 

@@ -135,7 +135,7 @@ impl Space {
     /// Returns whether a key that exceeds the gap between the watermarks has arrived within the request timeout.
     pub(crate) fn has_recent_large_key(&self) -> bool {
         let at = *self.large_key_at.lock().expect("no panic under this lock");
-        at.is_some_and(|at| self.context.uptime() < at + self.context.config.request_patience)
+        at.is_some_and(|at| self.context.uptime() < at + self.context.config.request_timeout)
     }
 
     /// Records that `key` is gone.

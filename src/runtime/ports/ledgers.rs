@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use crate::{
     core::{
         membership::LedgerDigest,
-        registry::{Delta, Position, Presumed, Presumption, Sender},
+        registry::{Delta, Position, Presumed, Presumption},
     },
     key::{Key, NodeName},
     runtime::mailbox::{Gone, Mailbox},
@@ -15,12 +15,12 @@ pub(crate) enum Request {
     /// Marks of the others' ledgers arrived by gossip.
     MarksSeen(Vec<(NodeName, u64, LedgerDigest)>),
     /// A delta arrived. The reply says whether it could be applied.
-    Received { node: NodeName, delta: Box<Delta>, sender: Sender, reply: oneshot::Sender<bool> },
+    Received { node: NodeName, delta: Box<Delta>, reply: oneshot::Sender<bool> },
     /// Asks for the claims of a ledger beyond a position; without a name, of this node's own
     /// ledger.
     DeltaSince { node: Option<NodeName>, position: Position, reply: oneshot::Sender<Option<Delta>> },
-    /// Asks from where `sender` is to send a ledger.
-    PositionOf { node: NodeName, sender: Sender, reply: oneshot::Sender<Position> },
+    /// Asks how much of a ledger is known.
+    PositionOf { node: NodeName, reply: oneshot::Sender<Position> },
     /// Asks what the copy of a ledger presumes.
     PresumptionOf { node: NodeName, reply: oneshot::Sender<Option<Presumption>> },
     /// Asks for presumed keys on behalf of another copy.
@@ -36,8 +36,8 @@ impl Mailbox<Request> {
     }
 
     /// Applies a delta of the ledger of `node`. Returns whether it continues the local replica.
-    pub(crate) async fn received(&self, node: NodeName, delta: Box<Delta>, sender: Sender) -> Result<bool, Gone> {
-        self.ask(|reply| Request::Received { node, delta, sender, reply }).await
+    pub(crate) async fn received(&self, node: NodeName, delta: Box<Delta>) -> Result<bool, Gone> {
+        self.ask(|reply| Request::Received { node, delta, reply }).await
     }
 
     /// Returns the changes after `position` in the ledger of `node`, or in this node's own.
@@ -45,9 +45,9 @@ impl Mailbox<Request> {
         self.ask(|reply| Request::DeltaSince { node, position, reply }).await
     }
 
-    /// Returns the position from which `sender` should send the ledger of `node`.
-    pub(crate) async fn position_of(&self, node: NodeName, sender: Sender) -> Result<Position, Gone> {
-        self.ask(|reply| Request::PositionOf { node, sender, reply }).await
+    /// Returns the position from which a peer should send the ledger of `node`.
+    pub(crate) async fn position_of(&self, node: NodeName) -> Result<Position, Gone> {
+        self.ask(|reply| Request::PositionOf { node, reply }).await
     }
 
     /// Returns what the ledger replica of `node` presumes, unless it is settled or absent.

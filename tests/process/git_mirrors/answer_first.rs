@@ -175,7 +175,7 @@ async fn a_cold_workspace_and_large_files_need_neither_a_mirror_nor_a_slot() {
 
 #[tokio::test]
 async fn the_mirror_of_a_relayed_fetch_is_not_abandoned_and_survives_a_restart() {
-    let mut lab = Mirrored::cold(1, "stalled_fetch_patience = '1s'\n").await;
+    let mut lab = Mirrored::cold(1, "fetch_stall_timeout = '1s'\n").await;
     let head = job(&lab.cluster.nodes[0], 2, "main").await.unwrap();
     lab.until_packs(2).await;
     eventually("it has stalled for long", || async {

@@ -52,7 +52,7 @@ const STEP: Duration = Duration::from_millis(25);
 /// Settings for short waits, independent of how full this machine's disk is. Nothing is refreshed
 /// unless the test sets it: otherwise keys that a node finds on its disk would be, at some time.
 pub(crate) const QUICK: &str = "profile = \"local\"\nrepair_delay = \"3s\"\ntrim_delay = \"1s\"\n\
-    request_patience = \"25s\"\ndisk_high = 1.0\ndisk_low = 0.999\n\
+    request_timeout = \"25s\"\ndisk_high = 1.0\ndisk_low = 0.999\n\
     refresh = { \"\" = { interval = \"0s\" } }\n";
 
 /// Waits until `condition` holds.

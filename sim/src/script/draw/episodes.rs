@@ -59,7 +59,8 @@ pub(super) fn add(seed: u64, script: &mut Script) -> Option<[&'static str; EPISO
     script.data.held.get_or_insert(script.data.keys);
     let rng = &mut StdRng::seed_from_u64(seed.rotate_left(8));
     // Hosts share a limit on the whole upstream, so one that hangs rightly holds up the other one.
-    let fit: Vec<_> = ALL.into_iter().filter(|(name, _)| *name != HANG || script.node.upstreams.is_empty()).collect();
+    let fit: Vec<_> =
+        ALL.into_iter().filter(|(name, _)| *name != HANG || script.node.origin_limits.is_empty()).collect();
     let mut chosen = index::sample_array(rng, fit.len())?;
     chosen.sort_unstable();
     let chosen = chosen.map(|number| fit[number]);
@@ -194,7 +195,7 @@ fn hang(plan: &mut Plan<'_>) {
     }
     plan.ask(&others[..12], 5_000..8_000, K::Get);
     // Longer than these clients wait.
-    let ends = 10_000 + plan.script.node.request_patience.as_millis() as i64;
+    let ends = 10_000 + plan.script.node.request_timeout.as_millis() as i64;
     plan.fault(-8_000..ends, FaultKind::UpstreamHangs { keys: hanging });
 }
 

@@ -3,7 +3,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use datad_gossip::{config::UpstreamLimit, limits::Limits};
+use datad_gossip::{config::OriginLimit, limits::Limits};
 use rand::{
     RngExt,
     rngs::StdRng,
@@ -95,9 +95,9 @@ impl Plan<'_> {
         if self.rng.random_bool(0.15) {
             self.script.node.update_queue = self.rng.random_range(1..=3);
         } else if self.rng.random_bool(0.3) {
-            let mut limit = UpstreamLimit::default();
+            let mut limit = OriginLimit::default();
             limit.concurrency = Some(1);
-            self.script.node.upstreams = [(String::new(), limit)].into();
+            self.script.node.origin_limits = [(String::new(), limit)].into();
         }
     }
 
@@ -213,7 +213,7 @@ impl Plan<'_> {
         let mut nodes = vec![self.node.clone()];
         if self.rng.random_bool(0.3) {
             nodes.push(self.others[0].clone());
-            config.dead_kept = ms(self.rng, 1_500..3_000);
+            config.dead_member_ttl = ms(self.rng, 1_500..3_000);
             config.replicas = 2;
         }
         config.mass_failure_share = nodes.len() as f64 / self.script.cluster.nodes as f64;

@@ -170,13 +170,13 @@ pub(super) fn node(rng: &mut StdRng) -> NodeConfig {
             Duration::from_millis(rng.random_range(500..longest))
         },
         trim_delay: Duration::from_millis(rng.random_range(200..4_000)),
-        request_patience: Duration::from_millis(rng.random_range(5_000..20_000)),
+        request_timeout: Duration::from_millis(rng.random_range(5_000..20_000)),
         update_timeout: Duration::from_millis(rng.random_range(8_000..30_000)),
-        not_found_ttl: Duration::from_millis(rng.random_range(0..10_000)),
+        not_found_ttl: Some(Duration::from_millis(rng.random_range(0..10_000))),
         balance_interval: Duration::from_secs(rng.random_range(10..300)),
         mass_failure_pause: Duration::from_millis(rng.random_range(1_000..30_000)),
         repairs: rng.random_range(1..=4),
-        stalled_fetch_patience: Duration::from_millis(rng.random_range(8_000..30_000)),
+        fetch_stall_timeout: Duration::from_millis(rng.random_range(8_000..30_000)),
         ..NodeConfig::default()
     };
     if rng.random_bool(0.3) {

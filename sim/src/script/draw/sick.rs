@@ -21,7 +21,6 @@ pub(super) fn is_subject_of(seed: u64) -> bool {
 
 /// Makes two nodes sick and empties one's disk, while clients request cold keys.
 pub(super) fn draw(rng: &mut StdRng, script: &mut Script) {
-    // An observer rules out nodes of older releases, which do not fail over.
     script.cluster.clients = 1;
     let fetch_max = Duration::from_millis(200);
     script.data =

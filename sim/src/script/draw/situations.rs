@@ -28,7 +28,7 @@ pub(super) fn several(rng: &mut StdRng, script: &mut Script) {
     script.node.replicas = rng.random_range(1..=3);
     // Longer than a node is away that starts again.
     script.node.repair_delay = ms(rng, 6_000..12_000);
-    script.node.request_patience = ms(rng, 10_000..20_000);
+    script.node.request_timeout = ms(rng, 10_000..20_000);
     script.traffic = None;
     for number in 0..WARM {
         ask(rng, script, Duration::from_secs(8), number, RequestKind::Get);

@@ -5,7 +5,7 @@
 use std::{ops::Range, time::Duration};
 
 use datad_gossip::{
-    config::{RefreshPolicy, UpstreamLimit},
+    config::{OriginLimit, RefreshPolicy},
     limits::Limits,
 };
 use rand::{
@@ -114,7 +114,7 @@ fn giving_up(rng: &mut StdRng, script: &mut Script) {
     script.traffic = None;
     script.node.replicas = 2;
     script.node.updaters = 1;
-    script.node.request_patience = Duration::from_secs(60);
+    script.node.request_timeout = Duration::from_secs(60);
     let mut nodes = faults::nodes(script);
     nodes.shuffle(rng);
     let node = nodes.remove(0);
@@ -167,14 +167,14 @@ fn races(rng: &mut StdRng, script: &mut Script) {
     script.data.fetch_max = ms(rng, 1_500..2_500);
     script.traffic = None;
     script.cluster.ranges = true;
-    let mut limit = UpstreamLimit::default();
+    let mut limit = OriginLimit::default();
     limit.concurrency = Some(1);
     let node = &mut script.node;
     node.updaters = 4;
-    node.upstreams = [("key/3".into(), limit)].into();
-    node.not_found_ttl = ms(rng, 15_000..25_000);
-    node.request_patience = ms(rng, 10_000..12_000);
-    node.stalled_fetch_patience = ms(rng, 8_000..10_000);
+    node.origin_limits = [("key/3".into(), limit)].into();
+    node.not_found_ttl = Some(ms(rng, 15_000..25_000));
+    node.request_timeout = ms(rng, 10_000..12_000);
+    node.fetch_stall_timeout = ms(rng, 8_000..10_000);
     node.update_timeout = Duration::from_secs(120);
     let mut at = ms(rng, CALM_MS);
     fault(script, at, Some(Duration::from_secs(3)), FaultKind::UpstreamLacks { keys: names(new.clone()) });

@@ -185,7 +185,7 @@ fn full_disks(rng: &mut StdRng, script: &mut Script) {
     script.data.value_bytes_max = 4_000;
     script.node.replicas = rng.random_range(1..=2);
     // A key that a client used within this time does not go.
-    script.node.request_patience = Duration::from_secs(5);
+    script.node.request_timeout = Duration::from_secs(5);
     let intents = if rng.random_bool(0.5) { 0.05 } else { 0.0 };
     script.traffic = Some(Traffic { per_second: rng.random_range(1.0..5.0), intents, ..Traffic::default() });
     if intents > 0.0 {
@@ -311,7 +311,7 @@ fn contradictions(rng: &mut StdRng, script: &mut Script) {
 }
 
 fn departures(rng: &mut StdRng, script: &mut Script) {
-    script.node.dead_kept = ms(rng, 1_000..10_000);
+    script.node.dead_member_ttl = ms(rng, 1_000..10_000);
     script.node.replicas = rng.random_range(1..=2);
     script.traffic = Some(Traffic { per_second: rng.random_range(0.3..3.0), ..Traffic::default() });
     let mut nodes = faults::nodes(script);

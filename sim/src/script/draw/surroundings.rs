@@ -243,7 +243,7 @@ fn awaited(rng: &mut StdRng, script: &mut Script) {
         let mut at = Duration::from_millis(rng.random_range(5_000..15_000));
         let change = at + Duration::from_millis(rng.random_range(1_000..8_000));
         script.faults.push(Fault { at: change, lasts: None, kind: FaultKind::Change { keys: vec![key.clone()] } });
-        let end = script.lasts.min(change + script.node.not_found_ttl + Duration::from_secs(15));
+        let end = script.lasts.min(change + script.node.not_found_ttl_or_default() + Duration::from_secs(15));
         while at < end {
             script.requests.push(Request { at, node: node.clone(), key: key.clone(), what: RequestKind::HttpAwaited });
             at += Duration::from_millis(rng.random_range(300..2_500));

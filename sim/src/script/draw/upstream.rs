@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use datad_gossip::config::UpstreamLimit;
+use datad_gossip::config::OriginLimit;
 use rand::{RngExt, rngs::StdRng};
 
 use super::{
@@ -15,7 +15,7 @@ pub(super) fn hanging_host(rng: &mut StdRng, script: &mut Script) {
     // Each host has its share of the updaters, and copies have theirs.
     script.node.updaters = rng.random_range(3..=4);
     script.node.update_timeout = Duration::from_secs(120);
-    script.node.request_patience = ms(rng, 10_000..20_000);
+    script.node.request_timeout = ms(rng, 10_000..20_000);
     script.traffic = None;
     // Hosts have the keys of even and of odd numbers.
     let host = rng.random_range(0..2);
@@ -70,14 +70,14 @@ pub(super) fn limited(rng: &mut StdRng, script: &mut Script) {
 }
 
 pub(super) fn paced(rng: &mut StdRng, script: &mut Script) {
-    let mut limit = UpstreamLimit::default();
+    let mut limit = OriginLimit::default();
     limit.per_second = Some(rng.random_range(1.0..3.0));
     limit.concurrency = rng.random_bool(0.5).then(|| rng.random_range(2..=3));
-    script.node.upstreams = [(String::new(), limit)].into();
+    script.node.origin_limits = [(String::new(), limit)].into();
     // Longer than the last key has to wait.
-    script.node.request_patience = Duration::from_secs(60);
+    script.node.request_timeout = Duration::from_secs(60);
     script.node.update_timeout = Duration::from_secs(60);
-    script.node.stalled_fetch_patience = Duration::from_secs(60);
+    script.node.fetch_stall_timeout = Duration::from_secs(60);
     let fetch_max = Duration::from_millis(100);
     let placed = false;
     script.data =
@@ -101,7 +101,7 @@ pub(super) fn long_fetches(rng: &mut StdRng, script: &mut Script) {
     script.data = Data { keys, placed, value_bytes_max: 4_000, fetch_max, fetch_long, ..script.data.clone() };
     script.node.updaters = rng.random_range(1..=3);
     // Longer than the last key has to wait.
-    script.node.request_patience = Duration::from_secs(600);
+    script.node.request_timeout = Duration::from_secs(600);
     script.node.update_timeout = Duration::from_secs(120);
     script.traffic = None;
     let machines = script.machines();

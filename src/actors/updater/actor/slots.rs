@@ -204,7 +204,7 @@ impl State {
 
     /// Returns how long a fetch without waiters may stall. After a failover, its claim holds up the node that took over.
     fn stall_timeout(&self, key: &Key) -> Duration {
-        let usual = self.parts.context.config.stalled_fetch_patience;
+        let usual = self.parts.context.config.fetch_stall_timeout;
         if self.parts.routing.origins.is_cut_off(key) { usual.min(2 * STALL_CHECK_INTERVAL) } else { usual }
     }
 

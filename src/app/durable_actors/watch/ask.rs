@@ -5,18 +5,12 @@ use std::time::Duration;
 use super::messages::{PollReply, PollState};
 use crate::{
     app::{
-        durable_actors::{
-            queries::{ReadState, StateRow},
-            record::OldState,
-        },
+        durable_actors::record::OldState,
         key_actors::{Protocol, group},
         services::calls::{self, Address, WhenFull},
     },
     client::Client,
-    core::{
-        membership::Capability,
-        services::watches::{ACTORS_MAX, Answer, POLLS_MAX, Question},
-    },
+    core::services::watches::{ACTORS_MAX, Answer, POLLS_MAX, Question},
     key::{Key, NodeName},
 };
 
@@ -37,13 +31,9 @@ pub(super) struct Confirmation {
     pub(super) watched: usize,
 }
 
-/// A state in one of two encodings.
+/// The record of a state, if one is stored.
 #[derive(PartialEq, Eq)]
-pub(super) enum Saved {
-    Record(Option<bytes::Bytes>),
-    /// The version of its type and its value, from a host of release 0.6.0.
-    Listed(Option<(u16, bytes::Bytes)>),
-}
+pub(super) struct Saved(Option<bytes::Bytes>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
@@ -73,40 +63,27 @@ impl Target {
         let service = self.protocol.service_id();
         let to = Address { node, service: &service.name, version: service.version };
         let failed = |reason: &dyn std::fmt::Display| Unconfirmed::Retry(format!("{node}: {reason}"));
-        let can_park = self.client.view().supports(node, Capability::WATCHES);
-        if can_park && let Some(reply) = calls::send_directly(shared, to, &self.key, &PollState(question), limit).await
-        {
+        if let Some(reply) = calls::send_directly(shared, to, &self.key, &PollState(question), limit).await {
             return confirmation(node, reply.map_err(|error| failed(&error))?, Route::Parking);
         }
         let _permit = shared.context.services.watch_requests.acquire().await;
-        if can_park {
-            let poll = PollState(Question { is_fresh: true, ..question });
-            let reply = calls::send(shared, to, &self.key, &poll, limit, WhenFull::Wait).await;
-            return confirmation(node, reply.map_err(|error| failed(&error))?, Route::Repeated);
-        }
-        let reply = calls::send(shared, to, &self.key, &ReadState, limit, WhenFull::Wait).await;
-        let StateRow { version, state, .. } = reply.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-        let state = (question.version != Some(version)).then_some(Saved::Listed(state));
-        Ok(Confirmation { version, state, route: Route::Repeated, watched: 0 })
+        let poll = PollState(Question { is_fresh: true, ..question });
+        let reply = calls::send(shared, to, &self.key, &poll, limit, WhenFull::Wait).await;
+        confirmation(node, reply.map_err(|error| failed(&error))?, Route::Repeated)
     }
 }
 
 impl Saved {
     /// Returns the state without the list of its fields, so that a type may drop those that it lacks.
     pub(super) fn parse(&self) -> anyhow::Result<Option<OldState>> {
-        Ok(match self {
-            Self::Record(record) => record.as_deref().map(OldState::parse).transpose()?.map(OldState::without_fields),
-            Self::Listed(listed) => listed.clone().map(|(version, state)| OldState::from_parts(version, state)),
-        })
+        Ok(self.0.as_deref().map(OldState::parse).transpose()?.map(OldState::without_fields))
     }
 }
 
 fn confirmation(node: &NodeName, reply: PollReply, route: Route) -> Result<Confirmation, Unconfirmed> {
     let PollReply { answer, watched } = reply;
     match answer {
-        Answer::State { version, record } => {
-            Ok(Confirmation { version, state: Some(Saved::Record(record)), route, watched })
-        }
+        Answer::State { version, record } => Ok(Confirmation { version, state: Some(Saved(record)), route, watched }),
         Answer::Unchanged { version } => Ok(Confirmation { version, state: None, route, watched }),
         Answer::Failed(reason) => Err(Unconfirmed::Retry(format!("{node} cannot read the store: {reason}"))),
         Answer::Departing => Err(Unconfirmed::Retry(format!("{node} is stopping"))),

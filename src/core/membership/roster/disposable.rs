@@ -37,7 +37,7 @@ impl Roster {
                 return true;
             }
             if !has_left {
-                // Members of release 0.5.0 would keep it for a week, and report it.
+                // Gossip must not bring it back.
                 self.removals.learn(now, name, member.incarnation, Duration::ZERO);
                 self.unlisted.push(Unlisted { name: name.clone(), address: member.address, since: now });
             }

@@ -3,7 +3,7 @@
 //! - A remembered member is dead until it shows a heartbeat. It keeps its place on the ring for `repair_delay` from this
 //!   node's start, so machines need not boot together.
 //! - The time since a member's death includes this node's downtime, so a restart renews neither the mass-failure pause
-//!   nor `dead_kept`.
+//!   nor `dead_member_ttl`.
 //! - A member that was lost just before this node stopped has probably stopped with it. The downtime then does not use
 //!   up the pause.
 //! - A remembered member may have been drained or removed while this node was down. So this node first compares its

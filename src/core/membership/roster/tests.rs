@@ -610,7 +610,6 @@ fn the_ring_that_release_0_4_saved_is_restored() {
     roster.restore(at(0), 1_000_000, &SavedRoster::from_ring(&name("a"), ring()).unwrap());
     let view = serving(&mut roster, 1, &[("a", 2)]);
     assert_eq!(ring_of(&view), ["a", "b"]);
-    assert!(view.supports(&name("b"), Capability::DENY));
 }
 
 fn pod(who: &str, incarnation: u64, alive: bool, state: AdvertisedState) -> Observation {

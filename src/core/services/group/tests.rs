@@ -11,9 +11,9 @@ fn group_of(service: &str, members: &[(MemberState, &str)]) -> Group {
     Group::new(view.into(), &ServiceId { name: service.to_owned(), version: 1 })
 }
 
-/// Returns the group of serving members of this release, which announce that much more.
+/// Returns the group of serving members, which announce that much more.
 fn group(service: &str, announced: &[&str]) -> Group {
-    let all = Vec::from_iter(announced.iter().map(|more| format!("absences,{service}/1,{more}")));
+    let all = Vec::from_iter(announced.iter().map(|more| format!("{service}/1,{more}")));
     group_of(service, &Vec::from_iter(all.iter().map(|capabilities| (Serving, capabilities.as_str()))))
 }
 
@@ -34,8 +34,8 @@ fn a_member_is_left_out_only_if_it_announces_that_and_a_substitute_stays() {
     for service in ["actor/a", "cache/a"] {
         let absent = |announced: &[&str]| group(service, announced).absent.len();
         assert_eq!([&[ABSENT, FIT][..], &[ASIDE, FIT], &[ABSENT, ABSENT], &[ABSENT]].map(absent), [1, 0, 0, 0]);
-        let own = format!("absences,{service}/1,{ABSENT}");
-        let leaving = group_of(service, &[(Serving, &own), (Leaving, &format!("absences,{service}/1"))]);
+        let own = format!("{service}/1,{ABSENT}");
+        let leaving = group_of(service, &[(Serving, &own), (Leaving, &format!("{service}/1"))]);
         assert!(leaving.absent.is_empty());
     }
     assert_eq!(group("cache/a", &[ABSENT, OUT]).absent.len(), 1);
@@ -61,17 +61,6 @@ fn a_return_changes_the_digest() {
     assert_eq!(digest(ASIDE), digest(FIT));
     assert_ne!(digest(ABSENT), digest(FIT));
     assert_ne!(digest("returns:1"), digest(FIT));
-    assert_eq!(group("cache/a", &[ABSENT, "returns:1"]).digest_of_all, digest(FIT));
-}
-
-#[test]
-fn beside_an_earlier_release_the_group_is_the_one_that_it_computes() {
-    let beside_old =
-        |own: &str| group_of("actor/a", &[(Serving, &format!("absences,actor/a/1,{own}")), (Serving, "actor/a/1")]);
-    let known = beside_old(OUT);
-    let unknown = beside_old(&format!("{ABSENT},returns:1"));
-    assert_eq!((unknown.digest, unknown.placement), (known.digest, known.placement));
-    assert_eq!(unknown.digest, unknown.digest_of_all);
 }
 
 #[test]
@@ -84,8 +73,8 @@ fn a_paused_host_is_left_out_only_beside_its_witness() {
 #[test]
 fn the_last_fit_member_hands_its_actors_to_one_that_is_aside() {
     let key = Key::new("key").unwrap();
-    let absent = format!("absences,actor/a/1,{ABSENT}");
-    let place = |own| group_of("actor/a", &[(own, "absences,actor/a/1"), (Serving, &absent)]).place(&key, true);
+    let absent = format!("actor/a/1,{ABSENT}");
+    let place = |own| group_of("actor/a", &[(own, "actor/a/1"), (Serving, &absent)]).place(&key, true);
     assert_eq!(place(Serving), Place::Undecided);
     assert_eq!(place(Leaving), Place::At(NodeName::new("n1").unwrap(), 1));
 }

@@ -21,7 +21,7 @@ use crate::{
     providers::{
         AllowList,
         files::{
-            config::FilesConfig,
+            config::{FilesConfig, Symlinks},
             content::{Content, Metadata, Representation},
             manifest::OBJECTS_MAX,
         },
@@ -29,16 +29,6 @@ use crate::{
 };
 
 const CHUNK_BYTES: usize = 256 << 10;
-
-/// Where a symbolic link in a source directory may point; see [`Files::with_symlinks`](crate::providers::Files::with_symlinks).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Symlinks {
-    /// Only below the folder that contains the link, so that access to one folder gives no access to another.
-    WithinFolder,
-    /// Anywhere in the source directory.
-    WithinSource,
-}
 
 #[derive(Clone)]
 pub(in crate::providers::files) struct Directory {
@@ -48,7 +38,7 @@ pub(in crate::providers::files) struct Directory {
     except: Arc<[PathBuf]>,
     serves_hidden: bool,
     /// `None`: depends on the allow list, which can change at runtime.
-    pub(in crate::providers::files) symlinks: Option<Symlinks>,
+    symlinks: Option<Symlinks>,
     allow: AllowList,
 }
 
@@ -66,7 +56,7 @@ impl Directory {
             skipped: 0,
             except: except.into(),
             serves_hidden: config.hidden,
-            symlinks: None,
+            symlinks: config.symlinks,
             allow: config.allow.clone(),
         })
     }

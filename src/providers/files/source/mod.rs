@@ -23,7 +23,6 @@ use std::{
 use futures::FutureExt;
 use url::Url;
 
-pub use self::directory::Symlinks;
 use self::{directory::Directory, store::Store, web::Web};
 use super::{
     config::{FilesConfig, FilesError},
@@ -34,7 +33,7 @@ use super::{
 use crate::{
     key::Key,
     provider::UpdateError,
-    providers::{Origin, UpstreamUrls, credentials::scrub, origin::client::OriginHttp, parts::resumable},
+    providers::{Origin, credentials::scrub, origin::client::OriginHttp, parts::resumable},
     util::body::restarting,
 };
 
@@ -87,13 +86,6 @@ impl Source {
             Self::Directory(directory) => directory.skipped = 1,
             Self::Store(store) => Arc::make_mut(store).skipped = 1,
             Self::Web(_) | Self::Code(_) => {}
-        }
-    }
-
-    /// Enables failover for a web server.
-    pub(super) fn set_upstreams(&self, upstreams: &UpstreamUrls) {
-        if let Self::Web(web) = self {
-            web.client.upstreams.store(Some(Arc::new(upstreams.clone())));
         }
     }
 

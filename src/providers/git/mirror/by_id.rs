@@ -54,7 +54,7 @@ impl Mirrors {
         let mut missing = Vec::new();
         for id in self.valid_ids(key, wanted).await? {
             // `has_object` caches a hit, so the waiting request finds it even if the next update starts at once.
-            if !self.has_object(key, &id.to_string()).await? && self.fetches_by_id() {
+            if !self.has_object(key, &id.to_string()).await? && self.fetch_by_id {
                 missing.push(id);
             }
         }

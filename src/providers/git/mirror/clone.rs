@@ -114,7 +114,7 @@ impl Mirrors {
         {
             return Ok(staging);
         }
-        if !self.ref_filter.load().is_configured() {
+        if !self.ref_filter.is_configured() {
             match self.stage_clone(remote, scope, context).await? {
                 (_, outcome) if !outcome.success && is_bad_reference(&outcome.stderr) => {}
                 (staging, outcome) => return outcome.checked().map(|_| staging),

@@ -13,14 +13,10 @@ use crate::providers::git::protocol::bases::OTHERS_MAX;
 use crate::providers::git::protocol::bases::bases;
 use crate::{
     key::{Key, NodeName},
-    provider::{AtLeast, Body, BoxError, Scope, ServeError, UpdateContext, UpdateError, VERSION, empty, full},
+    provider::{AtLeast, Body, BoxError, ServeError, UpdateContext, UpdateError, VERSION, empty, full},
     providers::git::{
-        origin::{
-            lister::{LS_REMOTE, ls_remote},
-            template::{Remote, url_encoded},
-        },
+        origin::template::{Remote, url_encoded},
         protocol::{
-            listing::ListingBuilder,
             object::split_once,
             plan::Plan,
             references::{Head, REFERENCES_BYTES_MAX, References},
@@ -75,17 +71,8 @@ impl Mirrors {
         transfer: &Transfer<'_>,
         ours: &References,
     ) -> Result<Plan, SyncError> {
-        let Transfer { remote, context, .. } = transfer;
-        let theirs = match stored_references(key, peer, context)
-            .await
-            .map_err(|error| UpdateError::Unavailable(error.to_string()))?
-        {
-            Some(theirs) => theirs,
-            None => {
-                let run = self.program.to_remote(LS_REMOTE.into_iter().chain([&*remote.url]), remote);
-                ls_remote(&self.program, run, ListingBuilder::new(&Scope::all(), None), &|_| {}).await?
-            }
-        };
+        let theirs = stored_references(key, peer, transfer.context).await;
+        let theirs = theirs.map_err(|error| UpdateError::Unavailable(error.to_string()))?;
         check_format(ours, &theirs)?;
         let plan = Plan::copy(ours, &theirs);
         let wants = Vec::from_iter(plan.wants(ours));
@@ -98,19 +85,14 @@ impl Mirrors {
     }
 }
 
-/// Returns `None` if the peer runs an earlier release, which responds with git's capabilities.
-async fn stored_references(
-    key: &Key,
-    peer: &NodeName,
-    context: &UpdateContext,
-) -> Result<Option<References>, BoxError> {
+async fn stored_references(key: &Key, peer: &NodeName, context: &UpdateContext) -> Result<References, BoxError> {
     let request = Request::get(format!("/{}.git/info/refs?service=git-upload-pack", url_encoded(key)));
     let request = request.header("git-protocol", "version=2").header(header::ACCEPT, STORED_REFERENCES).body(empty())?;
     let response = context.fetch(peer, key, request).await?;
     if response.headers().get(header::CONTENT_TYPE) != Some(&STORED_REFERENCES) {
-        return Ok(None);
+        return Err(format!("{peer} has not listed its references: {}", response.status()).into());
     }
     let bytes = Limited::new(response.into_body(), 2 * REFERENCES_BYTES_MAX).collect().await?.to_bytes();
     let (head, records) = split_once(&bytes, b'\n').ok_or("the peer's references are malformed")?;
-    Ok(Some(References::new(Head::parse(head), bytes.slice_ref(records))))
+    Ok(References::new(Head::parse(head), bytes.slice_ref(records)))
 }

@@ -1,16 +1,7 @@
 //! The state shared by all mirrors of a node.
 
-use std::{
-    io,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
 use super::{
@@ -39,9 +30,9 @@ pub(crate) struct Mirrors {
     pub(crate) unreachable_kept: Duration,
     /// How long a transfer may pause.
     pub(crate) stall: Duration,
-    pub(crate) ref_filter: ArcSwap<RefFilter>,
+    pub(crate) ref_filter: Arc<RefFilter>,
     /// Whether objects that no advertised reference reaches are fetched on request.
-    pub(crate) fetch_by_id: AtomicBool,
+    pub(crate) fetch_by_id: bool,
     pub(crate) activities: Activities,
     pub(crate) first_packs: FirstPacks,
     pub(crate) findings: Findings,
@@ -54,10 +45,6 @@ pub(crate) struct Mirrors {
 }
 
 impl Mirrors {
-    pub(crate) fn fetches_by_id(&self) -> bool {
-        self.fetch_by_id.load(Ordering::Relaxed)
-    }
-
     /// Prepares to remove or replace a mirror. Until the result is dropped, its updates wait and its readers are disturbed.
     pub(crate) async fn begin_replacement(&self, key: &Key) -> impl Send + use<> {
         let updates = self.activities.replace(key).await;

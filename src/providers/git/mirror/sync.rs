@@ -250,8 +250,7 @@ impl Mirrors {
     ) -> Result<Listing, UpdateError> {
         let turn = self.activities.of(key).turn(scope.clone());
         let format = self.queries.references(key).and_then(|(_, ours)| ours.format()).unwrap_or(Format::Sha1);
-        let lister =
-            Lister { origin: &self.origin, remote, filter: &self.ref_filter.load_full(), scope, format, on_name };
+        let lister = Lister { origin: &self.origin, remote, filter: &self.ref_filter, scope, format, on_name };
         Ok(Listing::new(turn, Box::pin(lister.list()).await?))
     }
 }

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::{Request, Response};
 use tokio::time::Instant;
@@ -53,7 +52,7 @@ pub(crate) struct OriginClient {
     /// Whether a host taken from a key may resolve to a private address.
     pub(crate) private_origins: bool,
     pub(crate) program: Program,
-    pub(crate) upstreams: Arc<ArcSwapOption<UpstreamUrls>>,
+    pub(crate) upstreams: Option<Arc<UpstreamUrls>>,
     pub(crate) hosts: Arc<KnownHosts>,
     /// Whether each recently listed origin supports protocol version 2.
     pub(crate) has_ls_refs: Mutex<TtlMap<String, bool, Instant>>,
@@ -172,7 +171,7 @@ impl OriginClient {
 
     /// Returns the upstream nodes, if `url` is on one of them.
     pub(crate) fn upstreams_of(&self, url: &str) -> Option<Arc<UpstreamUrls>> {
-        self.upstreams.load_full().filter(|upstreams| upstreams.contains(url))
+        self.upstreams.clone().filter(|upstreams| upstreams.contains(url))
     }
 }
 

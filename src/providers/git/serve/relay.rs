@@ -289,7 +289,7 @@ impl Relay<'_> {
     async fn permitted(&self, fetch: FetchRequest) -> Result<Option<FetchRequest>, UpdateError> {
         let origin = self.capabilities(fetch.protocol).await?;
         let Some(mut fetch) = origin.and_then(|origin| fetch.for_origin(&origin)) else { return Ok(None) };
-        if self.git.mirrors.ref_filter.load().excludes_some(TAGS) {
+        if self.git.mirrors.ref_filter.excludes_some(TAGS) {
             fetch.remove("include-tag");
         }
         let is_permitted = (!self.is_restricted() || fetch.stays_within_wants()) && self.may_want(&fetch.wants).await?;
@@ -297,7 +297,7 @@ impl Relay<'_> {
     }
 
     fn is_restricted(&self) -> bool {
-        self.git.mirrors.ref_filter.load().is_configured() || !self.git.mirrors.fetches_by_id()
+        self.git.mirrors.ref_filter.is_configured() || !self.git.mirrors.fetch_by_id
     }
 
     /// Returns whether any object may be relayed, or all `wants` are tips of the filtered listing.
@@ -334,7 +334,7 @@ impl Relay<'_> {
     }
 
     async fn list_now(&self, scope: &Scope) -> Result<References, UpdateError> {
-        let filter = self.git.mirrors.ref_filter.load_full();
+        let filter = self.git.mirrors.ref_filter.clone();
         let lister = self.lister(scope, &filter);
         if scope.is_all() && self.remote.scheme.is_http() {
             let listed = self.gated(Cost::Check, lister.with_capabilities()).await?;

@@ -48,8 +48,8 @@ async fn an_excluded_commit_is_fetched_only_by_id_and_kept_under_a_hidden_expiri
     lab.commit("two").await;
     lab.push("trunk:refs/pull/1/head").await;
     let id = lab.head(&lab.path("work/.git")).await;
-    let provider = Git::open(GitConfig::new(lab.template(), lab.path("a"))).unwrap();
-    let mut provider = provider.without_refs("refs/pull/").unwrap().without_refs("refs/heads/tr").unwrap();
+    let excluded_refs = vec!["refs/pull/".into(), "refs/heads/tr".into()];
+    let mut provider = Git::open(GitConfig { excluded_refs, ..GitConfig::new(lab.template(), lab.path("a")) }).unwrap();
     provider.update(&repo, alone()).await.unwrap();
     assert!(!provider.has_part(&repo, &id).await.unwrap());
     assert_eq!(lab.head(&provider.path_of(&repo)).await, lab.head(&lab.path("up/org/repo")).await);

@@ -61,13 +61,10 @@ impl Gate {
             path != typed && !typed.contains("==") && (split_version(typed).is_none() || path.contains("/@"))
         };
         if let Some(path) = preset.resolve(typed).filter(is_url) {
-            return key(&path).map(Spellings::from);
+            return Ok(vec![key(&path)?]);
         }
-        let Some(versions) = kind.versions() else { return Ok(pattern.clone().into()) };
-        let meanings = versions.meanings(typed);
-        let patterns =
-            meanings.iter().map(|rule| key(&normalize_rule(Some(versions), rule)?)).collect::<Result<_, _>>()?;
-        Ok(Spellings { patterns, is_by_name: versions.is_by_name(&meanings[0]) })
+        let Some(versions) = kind.versions() else { return Ok(vec![pattern.clone()]) };
+        versions.meanings(typed).iter().map(|rule| key(&normalize_rule(Some(versions), rule)?)).collect()
     }
 
     /// Returns whether an artifact can be served without a look at its index.

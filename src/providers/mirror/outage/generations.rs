@@ -17,7 +17,7 @@ use super::{
 use crate::{
     key::Key,
     provider::{
-        Body, Feature, empty, full,
+        Body, empty, full,
         header_names::{AGE_MS, EARLIER},
     },
     providers::mirror::{
@@ -40,7 +40,7 @@ pub(in crate::providers::mirror) async fn retire(
     path: &str,
     format: &'static dyn HashedIndex,
 ) -> Option<String> {
-    let cluster = site.cluster().filter(|cluster| cluster.supports(Feature::Content))?;
+    let cluster = site.cluster()?;
     let (head, index) = site.open_held(path).await?.into_parts();
     let earlier = head.headers.get(EARLIER).and_then(|id| id.to_str().ok());
     let history = read(site, path, earlier.unwrap_or_default()).await.unwrap_or_default();

@@ -28,7 +28,7 @@ use url::{Url, form_urlencoded};
 use crate::{
     key::Key,
     provider::{
-        Answer, Body, ClientName, Feature, MountError, UpdateError, content,
+        Answer, Body, ClientName, MountError, UpdateError, content,
         digest::{Digest, is_hex},
         header_names::EARLIER,
         tier::LongQuery,
@@ -323,9 +323,6 @@ async fn serve_branch(exchange: &Exchange<'_>) -> Reply {
     let Location { repository, section, revision, file } = Location::of(exchange.path);
     let (section, branch) = if section.is_empty() { ("revision", "main") } else { (section, revision) };
     let key = site.key(&format!("{repository}/@{BRANCH}/{branch}"))?;
-    if !cluster.supports(Feature::Content) && !cluster.is_held(&key) {
-        return serve_named(exchange).await;
-    }
     let file = if file.is_empty() { String::new() } else { format!("/{file}") };
     let query = &exchange.key.as_str()[base_name(exchange.key).len()..];
     let through_pointer = async {
@@ -404,10 +401,7 @@ async fn serve_paths_info(exchange: &Exchange<'_>) -> Reply {
     let queries = path_queries(exchange.body).map_err(RouteError::Request)?;
     let key_of = |query: &str| exchange.site.key(&with_query(exchange.path.to_owned(), query));
     let missing = queries.iter().filter(|query| !key_of(query).is_ok_and(|key| exchange.cluster.is_held(&key)));
-    if missing.count() > 1
-        && Hf.lifetime(exchange.path) == Lifetime::Forever
-        && exchange.cluster.supports(Feature::Content)
-    {
+    if missing.count() > 1 && Hf.lifetime(exchange.path) == Lifetime::Forever {
         let others = queries[1..].iter().filter_map(|query| Some(query.split_once('&')?.1));
         let form = Vec::from_iter([&*queries[0]].into_iter().chain(others)).join("&");
         let found = Box::pin(read_batch(exchange, form)).await?;
@@ -484,7 +478,7 @@ fn is_missing_entry(answer: &Answer) -> bool {
     answer.is_absence() && answer.reason.starts_with("EntryNotFound ")
 }
 
-/// Makes sure that the error code of an absent `key` is remembered. Members of earlier releases do not record it.
+/// Makes sure that the error code of an absent `key` is remembered.
 async fn learn_error_code(exchange: &Exchange<'_>, key: &Key) {
     match exchange.site.recall(key).await {
         Some(answer) if is_missing_entry(&answer) && exchange.policy.lifetime(key) == Lifetime::Forever => {

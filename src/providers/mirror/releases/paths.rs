@@ -1,7 +1,6 @@
 //! The kinds whose versions are only recognized in paths.
 
 use super::scheme::Versions;
-use crate::provider::deny::split_version;
 
 /// Its keys are `REPOSITORY/@SECTION/REFERENCE`, like those of [`Hf`].
 pub(in crate::providers::mirror) struct Oci;
@@ -84,11 +83,6 @@ impl Versions for Apt {
         Some(([package].into_iter().chain(source).map(str::to_owned).collect(), version.to_owned()))
     }
 
-    fn is_by_name(&self, rule: &str) -> bool {
-        split_version(rule).is_some()
-            || !rule.starts_with('*') && !rule.contains(['/', '_']) && !rule.contains(char::is_uppercase)
-    }
-
     /// Reads `PACKAGE[:ARCHITECTURE]=[EPOCH:]VERSION`. The names of files have no epoch.
     fn meanings(&self, typed: &str) -> Vec<String> {
         let Some((package, version)) = typed.split_once(['=', '@']).filter(|_| !typed.contains('/')) else {
@@ -118,12 +112,6 @@ impl Versions for Conda {
         let (package, version) = names.next()?.rsplit_once('-')?.0.rsplit_once('-')?;
         let in_channel = names.nth(1).map(|channel| format!("{channel}/{package}"));
         Some(([package.to_owned()].into_iter().chain(in_channel).collect(), version.to_owned()))
-    }
-
-    fn is_by_name(&self, rule: &str) -> bool {
-        let is_path =
-            rule.starts_with('*') || rule.contains('/') && rule.contains(['*', '?', '.']) || rule.ends_with(".json");
-        split_version(rule).is_some() || !is_path
     }
 
     /// Reads `[CHANNEL/]PACKAGE=VERSION[=BUILD]`, for all builds.

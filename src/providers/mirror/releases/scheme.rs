@@ -75,11 +75,6 @@ pub(in crate::providers::mirror) trait Versions: Sync {
         None
     }
 
-    /// Returns whether `rule` depends on that.
-    fn is_by_name(&self, _rule: &str) -> bool {
-        false
-    }
-
     /// Returns whether resolvers need `file` even if they select another version, so that a rule for its version lets it through.
     fn is_descriptor(&self, _file: &str) -> bool {
         false

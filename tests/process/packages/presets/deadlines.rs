@@ -69,7 +69,7 @@ async fn trickle(response: Response, pauses: usize) -> Response {
 }
 
 fn impatient(config: &mut NodeConfig) {
-    config.request_patience = Duration::from_secs(10);
+    config.request_timeout = Duration::from_secs(10);
 }
 
 /// Repeats a request until it gets version 2.0.0, and returns how often it has got 504 before.

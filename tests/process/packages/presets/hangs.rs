@@ -99,7 +99,8 @@ async fn an_explicit_timeout_gives_the_last_answer() {
     let origin = Registry::start().await;
     let delay = Delay::default();
     let router = delay.of(&origin.router);
-    let cluster = Nodes::start_with(1, &router, "npm=URL max-age=1s", |it| it.validation_timeout = seconds(2)).await;
+    let cluster =
+        Nodes::start_with(1, &router, "npm=URL max-age=1s", |it| it.validation_timeout = Some(seconds(2))).await;
     let node = &cluster.nodes[0];
     origin.publish("demo", "1.0.0", "one");
     for (path, status) in [("/npm/demo", 200), ("/npm/absent", 404)] {

@@ -54,7 +54,7 @@ impl Nodes {
         let world = Arc::new(Paused { began: Instant::now(), began_ms: Machine::default().unix_ms() });
         let mut config = NodeConfig {
             profile: Profile::local(),
-            not_found_ttl: Duration::from_millis(1),
+            not_found_ttl: Some(Duration::from_millis(1)),
             disk_high: 1.0,
             disk_low: 0.999,
             ..NodeConfig::default()

@@ -174,7 +174,8 @@ async fn a_lower_tier_passes_on_reasons_and_refusals() {
 #[tokio::test(start_paused = true)]
 async fn an_update_ends_the_cached_absences_of_a_package_in_every_tier() {
     let hub = Hub::start().await;
-    let long_absences = |config: &mut datad_gossip::config::NodeConfig| config.not_found_ttl = Duration::from_secs(200);
+    let long_absences =
+        |config: &mut datad_gossip::config::NodeConfig| config.not_found_ttl = Some(Duration::from_secs(200));
     let upper = Nodes::start_with(3, &hub.mock.router, "oci=URL", long_absences).await;
     let lower = Nodes::start_with(2, &upper.router(), "oci=URL/oci", long_absences).await;
     let digest = hub.push("app", &[&content(0, 10)]);

@@ -1,17 +1,27 @@
-//! Renamed settings work under both names: as flags, as variables and in the config file.
+//! A setting has one name, as a flag, as a variable and in the config file. A removed name is an error that gives the new one.
 
 use std::{fs, process::Output};
 
 use super::{program, run, text};
 
-/// The standard name, the former name, a value for flags, and the same value in TOML.
-const RENAMED: [(&str, &str, &str, &str); 5] = [
-    ("request-timeout", "request-patience", "7s", "'7s'"),
-    ("fetch-stall-timeout", "stalled-fetch-patience", "7s", "'7s'"),
-    ("dead-member-ttl", "dead-kept", "7s", "'7s'"),
-    ("origin-limits", "upstreams", "a/=4", "{ 'a/' = { concurrency = 4 } }"),
+/// The name, the removed one, a value for flags, and the same value in TOML.
+const RENAMED: [(&str, &str, &str, &str); 11] = [
     ("allow", "git-allow", "a/*", "['a/*']"),
+    ("auth-cache-ttl", "auth-kept", "7s", "'7s'"),
+    ("auth-stale-ttl", "auth-offline", "7s", "'7s'"),
+    ("cache-rule", "cache-rules", "* immutable", "['* immutable']"),
+    ("dead-member-ttl", "dead-kept", "7s", "'7s'"),
+    ("fetch-stall-timeout", "stalled-fetch-patience", "7s", "'7s'"),
+    ("host-name", "host-names", "a.example", "['a.example']"),
+    ("mirror", "mirrors", "npm=http://127.0.0.1:1", "['npm=http://127.0.0.1:1']"),
+    ("origin-limits", "upstreams", "a/=4", "{ 'a/' = { concurrency = 4 } }"),
+    ("request-timeout", "request-patience", "7s", "'7s'"),
+    ("seed", "seeds", "127.0.0.1:2", "['127.0.0.1:2']"),
 ];
+
+fn variable(flag: &str) -> String {
+    format!("DATAD_{}", flag.to_uppercase().replace('-', "_"))
+}
 
 pub(super) fn check(flags: &[&str], variables: &[(&str, &str)], file: &str) -> Output {
     let config = tempfile::NamedTempFile::new().unwrap();
@@ -30,39 +40,35 @@ pub(super) fn effective(flags: &[&str], variables: &[(&str, &str)], file: &str) 
 }
 
 #[test]
-fn both_names_of_a_setting_work_everywhere() {
-    for (standard, former, value, in_toml) in RENAMED {
-        let expected = effective(&[&format!("--{former}={value}")], &[], "");
-        assert_ne!(expected, effective(&[], &[], ""));
-        assert_eq!(effective(&[&format!("--{standard}={value}")], &[], ""), expected);
-        for name in [standard, former].map(|name| name.replace('-', "_")) {
-            assert_eq!(effective(&[], &[(&format!("DATAD_{}", name.to_uppercase()), value)], ""), expected, "{name}");
-            assert_eq!(effective(&[], &[], &format!("{name} = {in_toml}")), expected, "{name}");
+fn a_removed_name_is_an_error_that_gives_the_new_one() {
+    let refused = |output: Output, name: String| {
+        let error = text(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains(&format!("renamed to {name}")), "{error}");
+    };
+    for (name, removed, value, in_toml) in RENAMED {
+        refused(check(&[&format!("--{removed}={value}")], &[], ""), format!("--{name}"));
+        refused(check(&[], &[(&variable(removed), value), (&variable(name), value)], ""), variable(name));
+        if !["seeds", "host-names"].contains(&removed) {
+            let line = format!("{} = {in_toml}", removed.replace('-', "_"));
+            refused(check(&[], &[], &line), format!("`{}`", name.replace('-', "_")));
         }
     }
 }
 
 #[test]
-fn precedence_holds_across_names() {
-    let (new, old) = ("DATAD_REQUEST_TIMEOUT", "DATAD_REQUEST_PATIENCE");
-    for settings in [
-        effective(&["--request-patience=1s"], &[(new, "2s")], ""),
-        effective(&[], &[(old, "1s")], "request_timeout = '2s'"),
-        effective(&[], &[(new, "1s"), (old, "2s")], ""),
-        effective(&[], &[(new, ""), (old, "1s")], ""),
-    ] {
-        assert_eq!(settings["request_patience"].as_str(), Some("1s"));
-    }
-}
-
-#[test]
-fn help_and_errors_use_the_standard_name() {
-    let help = text(&run(&["serve", "--help"]).stdout).to_lowercase();
-    assert!(help.contains("--request-timeout") && !help.contains("patience"), "{help}");
-    for file in ["request_timeout = '0s'", "request_timeout = 'x'", "request_timeout = '1s'\nrequest_patience = '2s'"] {
-        let output = check(&[], &[], file);
-        assert_eq!(output.status.code(), Some(2), "{file}");
-        assert!(text(&output.stderr).contains("`request_timeout`"), "{}", text(&output.stderr));
+fn check_prints_a_setting_under_its_name() {
+    for (name, _, value, in_toml) in RENAMED {
+        let key = match name {
+            "seed" | "host-name" => format!("{name}s"),
+            _ => name.to_owned(),
+        };
+        let key = key.replace('-', "_");
+        let auth = if name.starts_with("auth") { "auth = 'origin'\n" } else { "" };
+        let expected = check(&[&format!("--{name}={value}")], &[], auth);
+        assert_eq!(check(&[], &[(&variable(name), value)], auth), expected, "{name}");
+        assert_eq!(check(&[], &[], &format!("{auth}{key} = {in_toml}")), expected, "{name}");
+        let printed: toml::Table = text(&expected.stdout).parse().unwrap();
+        assert!(printed.contains_key(&key) || !auth.is_empty(), "{name}: {}", text(&expected.stderr));
     }
 }
 
