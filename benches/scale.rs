@@ -21,13 +21,13 @@ use datad_gossip::{
     Client, ClusterKey, Credentials, Node,
     admin::{Condition, HoldingState},
     config::{NodeConfig, Profile},
-    key::{Key, NodeName},
-    provider::DataVersion,
-    providers::Memory,
-    registry::{
+    internal::registry::{
         ClaimState, Delta, HolderState, Incarnation, IndexWriter, KeyHasher, Ledger, LedgerOptions, LedgerWriter,
         Position, Replica,
     },
+    key::{Key, NodeName},
+    provider::DataVersion,
+    providers::Memory,
 };
 use tokio::runtime::{HistogramConfiguration, LogHistogram, Runtime};
 

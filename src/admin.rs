@@ -1,6 +1,4 @@
 //! The types with which operators inspect and manage a cluster through a [`Client`](crate::Client).
-//!
-//! [`api`](crate::api) has their JSON forms.
 
 pub use crate::{
     app::inspect::{ActorInfo, Actors, StoredState},
@@ -16,6 +14,7 @@ pub use crate::{
             ClockDifference, Load, Obstacle, OriginProblem, OriginProblemKind, RemoveError, SeedStatus,
             SettingDifference,
         },
+        placement::{Change, Forecast, NodeForecast},
         registry::HoldingState,
         router::AvoidedPeer,
         updater::LaneStatus,

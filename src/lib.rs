@@ -131,11 +131,9 @@
 //!
 //! # Where else to look
 //!
-//! - `gateway`: the HTTP server for clients and operators, with its JSON types in [`api`]. `Gateway::into_service`
+//! - `gateway`: the HTTP server for clients and operators. `Gateway::into_service`
 //!   mounts it in your own server; see `examples/service.rs`.
 //! - [`admin`]: the types with which operators inspect and manage a cluster.
-//! - [`placement`] and [`registry`]: which nodes should hold a key, and which ones do.
-//! - [`world`]: a node's interface to sockets, disk, clock and randomness.
 //! - `App` in the `datad-sim` crate: runs your application in a simulated cluster with faults.
 //! - `docs/`: guarantees and operations. `ARCHITECTURE.md`: the structure of the code.
 //!
@@ -175,6 +173,7 @@ pub mod api;
 mod client;
 pub mod config;
 mod core;
+mod encoding;
 #[cfg(feature = "etcd-coordination")]
 pub mod etcd;
 mod fs;
@@ -205,7 +204,7 @@ pub mod guide {
     pub mod actors {}
 
     /// [embedding]: crate::guide#dependencies
-    /// [survives encoding]: crate::guide::caches#settings-and-limits
+    /// [survive their encoding]: crate::guide::actors#values
     /// [actor in memory]: crate::guide::actors
     /// [methods]: crate::guide::actors#methods
     /// [escaped]: crate::guide::actors#rules-and-limits
@@ -226,8 +225,10 @@ pub mod guide {
 }
 #[cfg(any(feature = "exec", feature = "gateway", feature = "git"))]
 mod hop;
+#[doc(hidden)]
+pub mod internal;
 pub mod key;
-pub mod limits;
+mod limits;
 /// Fuzz targets; see `tests/fuzz`.
 #[cfg(all(any(test, fuzzing), feature = "files", feature = "gateway", feature = "git"))]
 #[doc(hidden)]
@@ -240,16 +241,15 @@ pub mod providers;
 mod request;
 mod route_error;
 mod runtime;
-pub mod syntax;
+mod syntax;
 pub mod testing;
 mod util;
 mod wiring;
-pub mod world;
+mod world;
 
 pub use self::core::{
     events::{Cause, Event},
     membership::{Member, MemberState, View},
-    placement, registry,
 };
 pub use app::cache::{Cache, CacheBuilder, CacheError, CacheKey, CacheUsage, Cacheable, LoadContext, Written};
 pub use app::durable_actors::{self, Durable, DurableError};

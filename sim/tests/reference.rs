@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use datad_gossip::limits::Limits;
+use datad_gossip::internal::limits::Limits;
 use datad_sim::{Script, script::Traffic};
 use serde::Serialize;
 use syn::{Attribute, Expr, Field, Item, ItemEnum, ItemStruct, Lit, Meta};

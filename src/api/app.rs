@@ -9,9 +9,9 @@ use crate::{
     app::inspect::{Audience, Survey},
     client::Client,
     core::{
+        app::report::{ActorReport, CacheReport, DurableReport, QUEUES_LISTED},
         membership::MemberState,
         served::Latencies,
-        services::report::{ActorReport, CacheReport, DurableReport, QUEUES_LISTED},
     },
     key::NodeName,
 };

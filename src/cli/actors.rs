@@ -4,8 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use datad_gossip::{
-    api::{Actor, ActorIds, ActorMessage, ActorMessages, App, Discarded, DiscardedAll, printable, shortened},
     durable_actors::MessageId,
+    internal::{
+        api::{Actor, ActorIds, ActorMessage, ActorMessages, App, Discarded, DiscardedAll},
+        printable, shortened,
+    },
 };
 use reqwest::Method;
 use serde_json::Value;

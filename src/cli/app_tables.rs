@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use datad_gossip::{
-    api::{ActorFigures, ActorQueue, App, CacheFigures, printable},
+    internal::{
+        api::{ActorFigures, ActorQueue, App, CacheFigures},
+        printable,
+    },
     key::NodeName,
 };
 

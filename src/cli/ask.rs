@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use clap::Args;
-use datad_gossip::{api::printable, key::Key};
+use datad_gossip::{internal::printable, key::Key};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use datad_gossip::{
     gateway::{ClientCertificate, JwtConfig, OriginRights, Rights, RightsFiles, Rules, token_line},
-    syntax::parse_duration,
+    internal::syntax::parse_duration,
 };
 use serde::{Deserialize, Serialize};
 

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use datad_gossip::syntax::read_text;
+use datad_gossip::internal::syntax::read_text;
 use serde::Deserialize;
 
 /// One cluster.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use datad_gossip::{api::DenyRule, syntax::lines};
+use datad_gossip::internal::{api::DenyRule, syntax::lines};
 use reqwest::{Method, StatusCode};
 
 use super::{

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
-use datad_gossip::{ClusterKey, syntax::read_text};
+use datad_gossip::{ClusterKey, internal::syntax::read_text};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use datad_gossip::{
-    api::{Drained, Member, Status, counted},
+    internal::{
+        api::{Drained, Member, Status},
+        counted,
+        syntax::parse_duration,
+    },
     key::{Key, NodeName},
-    syntax::parse_duration,
 };
 use reqwest::Method;
 

@@ -1,7 +1,7 @@
 //! The `du` command.
 
 use clap::Args;
-use datad_gossip::api::{Space, SpaceUsed};
+use datad_gossip::internal::api::{Space, SpaceUsed};
 use reqwest::Method;
 
 use super::{

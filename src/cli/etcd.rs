@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
-use datad_gossip::{etcd::EtcdConfig, syntax::parse_duration};
+use datad_gossip::{etcd::EtcdConfig, internal::syntax::parse_duration};
 use serde::{Deserialize, Serialize};
 
 use super::{failure::Failure, secret};

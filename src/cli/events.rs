@@ -6,7 +6,11 @@ use std::{
 };
 
 use clap::Args;
-use datad_gossip::{Event, api::History, key::NodeName, syntax::parse_duration};
+use datad_gossip::{
+    Event,
+    internal::{api::History, syntax::parse_duration},
+    key::NodeName,
+};
 
 use super::{
     ask::{Ask, print},

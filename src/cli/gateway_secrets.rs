@@ -11,7 +11,7 @@ use std::{
 
 use datad_gossip::{
     gateway::Gateway,
-    syntax::{lines, read_text},
+    internal::syntax::{lines, read_text},
 };
 use tracing::{info, warn};
 

@@ -3,7 +3,7 @@
 use std::{fmt, num::NonZeroUsize, str::FromStr, time::Duration};
 
 use clap::{Args, ValueEnum};
-use datad_gossip::{provider::StalePolicy, providers::GitConfig, syntax::parse_duration};
+use datad_gossip::{internal::syntax::parse_duration, provider::StalePolicy, providers::GitConfig};
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

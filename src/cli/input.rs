@@ -3,7 +3,7 @@
 use std::{io::Read, path::Path};
 
 use anyhow::Context;
-use datad_gossip::syntax::{decode, read_text};
+use datad_gossip::internal::syntax::{decode, read_text};
 
 /// Reads a text file, or standard input for `-`.
 pub(super) fn read(file: &Path) -> anyhow::Result<String> {

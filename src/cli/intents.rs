@@ -9,8 +9,11 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use datad_gossip::{
-    api::{DenyRule, IntentAck, Pin, REDACTED, counted},
     config::REPLICAS_MAX,
+    internal::{
+        api::{DenyRule, IntentAck, Pin, REDACTED},
+        counted,
+    },
     key::{Key, NodeName},
 };
 use reqwest::{Method, Response, StatusCode};

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use datad_gossip::{
-    api::{Listed, Shortage},
+    internal::api::{Listed, Shortage},
     key::Key,
 };
 use serde_json::Value;

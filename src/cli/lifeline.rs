@@ -20,7 +20,7 @@ use std::{
     process::{Command, ExitCode, ExitStatus},
 };
 
-use datad_gossip::providers::git::limit_supervisor;
+use datad_gossip::internal::git::limit_supervisor;
 use rustix::process::{Signal, getpgrp, getpid, kill_process, kill_process_group};
 
 use super::output;

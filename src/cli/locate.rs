@@ -7,7 +7,7 @@ use std::{
 
 use clap::Args;
 use datad_gossip::{
-    api::{Data, Explanation, Holding, Location, NodeReport},
+    internal::api::{Data, Explanation, Holding, Location, NodeReport},
     key::{Key, NodeName, Zone},
 };
 

@@ -202,21 +202,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn former_module_names_select_the_moved_modules() {
-        for (wanted, expected) in [
-            ("info,datad_gossip::cache=debug", "datad_gossip::app::cache=debug"),
-            ("datad_gossip::key_actors::driver=trace", "datad_gossip::app::key_actors::driver=trace"),
-            ("datad_gossip::durable=debug", "datad_gossip::fs=debug"),
-            ("datad_gossip::trans[request]=debug", "datad_gossip::client::transport[request]=debug"),
-            ("datad_gossip::durable_actors=debug,datad_gossip::durable=off", "datad_gossip::app::durable_actors=debug"),
-        ] {
-            let filter = parse(wanted).unwrap().to_string();
-            assert!(filter.split(',').any(|directive| directive == expected), "{wanted}: {filter}");
-        }
-        assert_eq!(with_moved_modules("info,datad_gossip::net=debug"), "info,datad_gossip::net=debug");
-    }
-
-    #[test]
     fn a_part_of_a_filter_that_is_neither_a_level_nor_has_one_is_refused() {
         for good in
             ["info", "INFO", "off", "warn,datad_gossip::actors::registry=debug", "info, quinn=off", "[{key=a,b}]=debug"]
@@ -241,7 +226,9 @@ mod tests {
         {
             assert_eq!(check(own), Ok(()), "{own}");
         }
-        for wrong in ["inof=debug", "info,datad_gosip::net=debug", "datad::net=debug", "datad_gossip::registry=debug"] {
+        for wrong in
+            ["inof=debug", "info,datad_gosip::net=debug", "datad::net=debug", "datad_gossip::internal::registry=debug"]
+        {
             let message = check(wrong).unwrap_err();
             assert!(message.contains("unknown module"), "{wrong}: {message}");
         }

@@ -2,7 +2,10 @@
 
 use clap::Args;
 use datad_gossip::{
-    api::{Finding, Member, RemovedMember, Status, counted},
+    internal::{
+        api::{Finding, Member, RemovedMember, Status},
+        counted,
+    },
     key::NodeName,
 };
 use reqwest::Method;

@@ -13,8 +13,8 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use datad_gossip::{
     admin::Pin,
-    api::{self, counted},
     etcd::{recorded_pins, registered_keys},
+    internal::{api, counted},
     key::Key,
 };
 use futures::StreamExt;

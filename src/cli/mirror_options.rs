@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use clap::Args;
 use datad_gossip::{
     config::RefreshPolicy,
+    internal::syntax::parse_duration,
     provider::StalePolicy,
     providers::{
         FilesConfig,
         mirror::{CacheRule, IndexFallback, MirrorConfig, MirrorKind},
     },
-    syntax::parse_duration,
 };
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use url::Url;

@@ -5,7 +5,7 @@
 //! | `settings`, `provider`, `auth`, `key_patterns`, `etcd` | node settings, from flags, environment variables and a file |
 //! | `setup`, `reload` | validates the settings, and applies changes to a running node |
 //! | `exposure` | refuses credentials for origins at a public address without `--auth` |
-//! | `serve`, `service` | runs one node in this process; systemd notifications |
+//! | `serve`, `systemd` | runs one node in this process; systemd notifications |
 //! | `admin`, `secret`, `gateway_secrets` | the admin token and socket; secret files, and changes of them |
 //! | `dev`, `child`, `hints`, `running` | a local cluster with one process per node, and its discovery by other commands |
 //! | `lifeline` | supervises a subprocess so that it cannot outlive the node |
@@ -72,13 +72,13 @@ mod reload;
 mod running;
 mod secret;
 mod serve;
-mod service;
 mod settings;
 mod setup;
 mod signals;
 mod status;
 mod store_options;
 mod stream;
+mod systemd;
 mod table;
 mod target;
 mod top;

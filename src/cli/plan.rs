@@ -2,7 +2,7 @@
 
 use clap::Args;
 use datad_gossip::{
-    api::{self, counted},
+    internal::{api, counted},
     key::{NodeName, Zone},
 };
 

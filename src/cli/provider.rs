@@ -9,7 +9,7 @@ use std::{
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use datad_gossip::{
-    api,
+    internal::api,
     key::Key,
     provider::{Provider, RemovalPolicy},
     providers::{

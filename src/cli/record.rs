@@ -15,9 +15,12 @@ use anyhow::Context;
 use clap::Args;
 use datad_gossip::{
     Event,
-    api::{Answered, Member, Recorded, counted},
+    internal::{
+        api::{Answered, Member, Recorded},
+        counted,
+        syntax::parse_duration,
+    },
     key::{Key, NodeName},
-    syntax::parse_duration,
 };
 use tokio::{
     sync::mpsc::{Sender, UnboundedReceiver, channel, unbounded_channel},

@@ -15,8 +15,8 @@ use std::{
 use async_trait::async_trait;
 use datad_gossip::{
     Client,
-    api::Reloaded,
     gateway::{AccessLog, Control, Gateway},
+    internal::api::Reloaded,
     providers::AllowList,
 };
 use sha2::{Digest, Sha256};

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use datad_gossip::syntax::{decode, lines};
+use datad_gossip::internal::syntax::{decode, lines};
 
 /// The mode of secrets mounted by systemd and Kubernetes: read-only for owner and group.
 const MOUNTED_MODE: u32 = 0o440;

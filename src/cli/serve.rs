@@ -41,10 +41,11 @@ use super::{
     output,
     provider::{self, Origin},
     reload::{self, Reloader, Running},
-    secret, service,
+    secret,
     settings::{Settings, Sources},
     setup::{Plan, lock},
     signals::{Signals, stdin_ended},
+    systemd,
     watchdog::Watchdog,
 };
 
@@ -193,7 +194,7 @@ pub(crate) async fn run(options: ServeOptions, log: LogFilter, watchdog: Option<
         ended = until_stopped(&plan, &node, http, &mut signals) => ended,
         gone = &mut serving => return Err(anyhow!("the gateway stopped unexpectedly: {gone:?}").into()),
     };
-    service::stopping();
+    systemd::stopping();
     drop(reloads);
     let delay = if signals.is_terminated && !plan.is_child { plan.shutdown_delay } else { Duration::ZERO };
     let finish = async {
@@ -354,7 +355,7 @@ async fn until_stopped(plan: &Plan, node: &Node, http: SocketAddr, signals: &mut
         () = &mut orphaned => return Ok(()),
     }
     output::line(&format!("ready {} {}://{http} pid {}", plan.name, plan.scheme(), std::process::id()))?;
-    service::ready();
+    systemd::ready();
     tokio::select! {
         reason = node.failed() => Err(anyhow!("the node stopped: {reason}").into()),
         () = signals.next() => Ok(()),

@@ -4,8 +4,9 @@ mod usage;
 
 use std::time::Duration;
 
-use datad_gossip::api::{
-    App, Avoided, Clock, Disk, Draining, Lane, RunningUpdate, Seed, Setting, Shortage, Status, counted,
+use datad_gossip::internal::{
+    api::{App, Avoided, Clock, Disk, Draining, Lane, RunningUpdate, Seed, Setting, Shortage, Status},
+    counted,
 };
 
 use super::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use datad_gossip::{providers::Files, syntax::parse_duration};
+use datad_gossip::{internal::syntax::parse_duration, providers::Files};
 use serde::{Deserialize, Serialize};
 
 /// Longer than a sync on a healthy SSD, so that a response usually implies a durable copy.

@@ -13,7 +13,7 @@ use std::{
 use clap::Args;
 use datad_gossip::{
     Event,
-    api::{App, Finding, Member, Status, Usage},
+    internal::api::{App, Finding, Member, Status, Usage},
 };
 use futures::StreamExt;
 use ratatui::{

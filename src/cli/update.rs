@@ -3,7 +3,10 @@
 use anyhow::anyhow;
 use clap::Args;
 use datad_gossip::{
-    api::{Explanation, Started, UpdateResult, UpdatedKey, UpdatedKeys, counted},
+    internal::{
+        api::{Explanation, Started, UpdateResult, UpdatedKey, UpdatedKeys},
+        counted,
+    },
     provider::AtLeast,
 };
 use reqwest::Method;

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
-use datad_gossip::{
-    api::{Status, counted},
-    syntax::parse_duration,
-};
+use datad_gossip::internal::{api::Status, counted, syntax::parse_duration};
 
 use super::{
     ask::{Ask, print, typed},

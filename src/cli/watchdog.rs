@@ -17,7 +17,7 @@ use std::{
 use tokio::runtime::Handle;
 use tracing::error;
 
-use super::service;
+use super::systemd;
 
 /// How long a worker may go without yielding before the process ends.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,7 +62,7 @@ impl Watchdog {
         let began = std::time::Instant::now();
         thread::Builder::new().name("watchdog".into()).spawn(move || {
             let mut workers = Workers::default();
-            let is_watched = service::is_watched();
+            let is_watched = systemd::is_watched();
             while watching.upgrade().is_some() {
                 thread::sleep(limits.check);
                 let samples = (0..metrics.num_workers()).map(|worker| Sample {
@@ -73,7 +73,7 @@ impl Watchdog {
                 let longest = stuck.iter().copied().max().unwrap_or_default();
                 noted.store(stuck.iter().filter(|since| **since >= limits.report).count() as u64, Ordering::Relaxed);
                 if is_watched && longest < limits.report {
-                    service::alive();
+                    systemd::alive();
                 }
                 if longest >= limits.end {
                     error!(?longest, "a runtime thread is blocked; aborting so that the node is restarted");

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{Client, reports::Status};
 use crate::{
     core::{
-        health::CertificateKind, membership::Member, router::Nature, services::report::AppReport, updater::Backlog,
+        app::report::AppReport, health::CertificateKind, membership::Member, router::Nature, updater::Backlog,
         usage::Counts,
     },
     key::NodeName,

@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 
 use super::Client;
 use crate::{
-    app::encoding::message,
+    encoding::message,
     key::{Key, NodeName},
     provider::{Body, CBOR, CLIENT, Message, MessageType, ServedBy, ToHandler, full, type_of},
     request::{Undelivered, deliver, deliver_to},

@@ -15,22 +15,22 @@
 //! | `router` | which node a request goes to |
 //! | `usage` | how the members' traffic of the last hour adds up |
 //! | `served` | how their latencies and failures add up |
-//! | `services` | where key actors run, and whether a cache has missed an invalidation |
+//! | `app` | where key actors run, and whether a cache has missed an invalidation |
 //! | `health` | what is wrong with the cluster, and what to do about it |
 //!
 //! Each may import those above it.
 
+pub(crate) mod app;
 pub(crate) mod balancer;
 pub(crate) mod catalog;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod membership;
-pub mod placement;
+pub(crate) mod placement;
 pub(crate) mod refresh;
-pub mod registry;
+pub(crate) mod registry;
 pub(crate) mod router;
 pub(crate) mod scrub;
 pub(crate) mod served;
-pub(crate) mod services;
 pub(crate) mod updater;
 pub(crate) mod usage;

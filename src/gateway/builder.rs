@@ -34,6 +34,7 @@ use super::{
         rights::Rights,
     },
     client_limits::ClientLimits,
+    dispatch::Service,
     request_feed::RequestFeed,
     server::{
         embedded::GatewayService,
@@ -41,7 +42,6 @@ use super::{
         slow_readers::SlowReaders,
         tls::{Certificate, TlsListener},
     },
-    service::Service,
     state::{Controls, State},
 };
 use crate::{api, client::Client, runtime::access_files::FileProblems, util::fair_semaphore::FairSemaphore};

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `builder`, `state` | settings, and the state that all requests share |
 //! | `server/` | connections, TLS and slow clients |
-//! | `service` | the entry point of a request: authenticates it and dispatches it to `data` or `admin` |
+//! | `dispatch` | the entry point of a request: authenticates it and dispatches it to `data` or `admin` |
 //! | `auth/` | authentication and authorization |
 //! | `data`, `headers`, `client_limits` | the data path, its header rules and its per-client limits |
 //! | `admin/` | the admin API, webhooks and the status page |
@@ -20,6 +20,7 @@ pub(crate) mod auth;
 mod builder;
 mod client_limits;
 mod data;
+mod dispatch;
 mod git_errors;
 mod headers;
 mod internal_redirect;
@@ -29,7 +30,6 @@ mod problem;
 mod reloadable;
 mod request_feed;
 mod server;
-mod service;
 mod stale_prefix;
 mod state;
 #[cfg(test)]

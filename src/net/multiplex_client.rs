@@ -28,7 +28,7 @@ use super::{
     },
 };
 use crate::{
-    app::encoding::value,
+    encoding::value,
     util::codec::{self, CodecError, FRAME_BYTES_MAX},
 };
 

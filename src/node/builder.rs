@@ -10,16 +10,15 @@ use super::{
 use crate::{
     app::{
         cache::{Cache, CacheKey, Cacheable},
+        common::{Home, Service, StoreSettings, calls::Link, deadlock::Waits},
         durable_actors::{Durable, DurableType, Store},
         inspect,
         key_actors::{ActorType, KeyActor},
         methods::{self, InMemory},
-        services::{Home, Service, StoreSettings, calls::Link, deadlock::Waits},
     },
     client::Client,
     config::{ConfigError, LastCopies, NodeConfig},
-    core::membership::Services,
-    core::router::Wait,
+    core::{membership::Services, router::Wait},
     key::NodeName,
     net::identity::{ClusterKey, Credentials},
     provider::{Handlers, Provider, is_name},
@@ -237,6 +236,7 @@ impl NodeBuilder {
 
     /// Replaces the machine that the node runs on; for simulators.
     #[must_use]
+    #[doc(hidden)]
     pub fn world(mut self, world: Arc<dyn World>) -> Self {
         self.world = Some(world);
         self

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON. What that
-//! [cannot carry](crate::app::encoding::message) is CBOR. Such a reply is a zero byte, a big-endian `u32` length and the value.
+//! [cannot carry](crate::encoding::message) is CBOR. Such a reply is a zero byte, a big-endian `u32` length and the value.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use super::{
     body::{Body, BoxError, body, full},
     header_names::SECOND_OPINION,
 };
-use crate::{app::encoding::message, key::Key};
+use crate::{encoding::message, key::Key};
 
 /// Longest reply, in bytes: callers keep each in memory.
 const REPLY_BYTES_MAX: usize = 4 << 20;

@@ -39,7 +39,7 @@ mod origin;
 #[cfg(any(feature = "files", feature = "git"))]
 mod parts;
 #[cfg(any(feature = "exec", feature = "git"))]
-mod programs;
+pub(crate) mod programs;
 #[cfg(any(feature = "exec", feature = "files", feature = "git"))]
 mod removal_policies;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The constant parts of one node, and its tasks.
 
-mod services;
+mod app;
 
 use std::{
     sync::{
@@ -14,8 +14,8 @@ use futures::future::BoxFuture;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::services::ServiceState;
-pub(crate) use self::services::{ACTOR_CALLS_MAX, REPORT_SLICE_ACTORS, Reporter, RunningCache};
+use self::app::ServiceState;
+pub(crate) use self::app::{ACTOR_CALLS_MAX, REPORT_SLICE_ACTORS, Reporter, RunningCache};
 use crate::{
     config::{Changeable, NodeConfig},
     core::{membership::SharedSettings, router::Wait},

@@ -7,10 +7,8 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use crate::{
-    app::{
-        durable_actors::{SaveError, StateId, Store, Stored},
-        encoding::value,
-    },
+    app::durable_actors::{SaveError, StateId, Store, Stored},
+    encoding::value,
     world::{Machine, World},
 };
 

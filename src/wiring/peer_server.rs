@@ -39,10 +39,10 @@ use crate::{
     request::{
         FromObserver, age_here, ask_origin_here, backoffs,
         correct_claim::correct_claim,
-        derived, export_batch, failover,
+        derived, direct_call, export_batch, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
-        partial, pass_on, serve_peer, service, suspicion, validate_here, zone_reads,
+        partial, pass_on, serve_peer, suspicion, validate_here, zone_reads,
     },
     runtime::{Shared, denials::check_denied, ports::updater::Interest, validations::ValidationTerms},
     util::body::guarded,
@@ -163,10 +163,10 @@ impl PeerService for PeerServer {
 
     async fn service(&self, from: &NodeName, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection> {
         if call.is_long_poll() {
-            return service::start_here(&self.0, call);
+            return direct_call::start_here(&self.0, call);
         }
         let permit = self.0.admission.services.try_acquire(from).ok_or(Rejection::Overloaded)?;
-        let replies = service::start_here(&self.0, call)?;
+        let replies = direct_call::start_here(&self.0, call)?;
         Ok(Box::pin(replies.inspect(move |_| {
             let _held = &permit;
         })))

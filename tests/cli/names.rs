@@ -2,7 +2,7 @@
 
 use std::{fs, process::Output};
 
-use super::{program, run, text};
+use super::{program, text};
 
 /// The name, the removed one, a value for flags, and the same value in TOML.
 const RENAMED: [(&str, &str, &str, &str); 11] = [

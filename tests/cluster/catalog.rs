@@ -164,9 +164,6 @@ async fn a_holder_that_was_away_when_a_key_was_forgotten_drops_it_when_it_return
     client.view_when(|view| !view.is_alive(&name("n2"))).await;
     let recorded = client.forget(&key("k")).await.unwrap();
     assert_eq!((confirmed(&recorded), recorded.pending[0].node.as_str()), (vec!["n1"], "n2"));
-    #[expect(deprecated, reason = "programs written for earlier releases use these names")]
-    let datad_gossip::Recorded { lacking, .. } = &recorded;
-    assert_eq!(*lacking, recorded.pending);
     eventually("it is gone here, and not fetched again for the dead", || async {
         let gone = client.locate(&key("k")).holders.is_empty() && cluster.members["n1"].memory.held() == 0;
         gone && client.status().await.converged

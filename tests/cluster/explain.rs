@@ -3,7 +3,7 @@
 use datad_gossip::{
     Client,
     admin::{Condition, Explanation, HoldingState, IntendedAction},
-    placement::Change,
+    internal::placement::Change,
 };
 
 use crate::common::{Cluster, DEADLINE, eventually, fetch, key, name, quick};

@@ -14,7 +14,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use datad_gossip::world::{Disk, Machine, Socket, World};
+use datad_gossip::internal::world::{Disk, Machine, Socket, World};
 use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{RecvMeta, Transmit},

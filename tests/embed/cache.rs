@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use datad_gossip::{Cache, CacheBuilder, CacheError, Cacheable, Client, testing::Cluster};
+use datad_gossip::{Cache, CacheBuilder, CacheError, CacheKey, Cacheable, Client, testing::Cluster};
 use futures::future::join_all;
 use tokio::sync::RwLock;
 
@@ -46,7 +46,7 @@ pub(crate) fn numbers(builder: CacheBuilder<u64, u64>) -> (Cache<u64, u64>, Arc<
     (builder.loader(move |_, _| load(source.clone())), database)
 }
 
-pub(crate) async fn cluster<K: Cacheable, V: Cacheable>(nodes: usize, cache: &Cache<K, V>) -> Cluster {
+pub(crate) async fn cluster<K: CacheKey, V: Cacheable>(nodes: usize, cache: &Cache<K, V>) -> Cluster {
     let cache = cache.clone();
     Cluster::with_config(nodes, patient(), move |_, node| node.cache(&cache)).await.unwrap()
 }

@@ -108,7 +108,8 @@ async fn a_slow_loader_is_not_restarted_and_does_not_block_other_keys() {
 #[tokio::test]
 async fn an_expired_result_is_loaded_once_survives_an_error_and_follows_a_deletion() {
     const ABSENCE: Duration = Duration::from_secs(1);
-    let (folder, clock, cluster) = (tempfile::tempdir().unwrap(), WallClock::default(), Cluster::start(0).await);
+    let (folder, clock, mut cluster) = (tempfile::tempdir().unwrap(), WallClock::default(), Cluster::start(0).await);
+    cluster.config.not_found_ttl = Some(ABSENCE);
     // The content of a database row, and how often it was read.
     let row = Arc::new(Mutex::new((Ok(Bytes::from("old")), 0)));
     let database = row.clone();
@@ -124,8 +125,7 @@ async fn an_expired_result_is_loaded_once_survives_an_error_and_follows_a_deleti
     let hour = Freshness::MaxAge(Duration::from_secs(3_600), StalePolicy::Serve);
     let files = Files::keep(load, folder.path()).unwrap().with_freshness(move |_| hour);
     let world = Arc::new(CutWorld::new(&cluster.cuts, &clock));
-    let node =
-        cluster.builder("n1").world(world).not_found_ttl(ABSENCE).provider(Arc::new(files)).start().await.unwrap();
+    let node = cluster.builder("n1").world(world).provider(Arc::new(files)).start().await.unwrap();
     let client = &node.client();
     assert_eq!(fetch(client, "row").await.unwrap().1, "old");
     clock.set_off_by(7_200_000);

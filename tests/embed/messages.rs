@@ -14,7 +14,6 @@ use datad_gossip::{
     key::Key,
     provider::{BoxError, Handlers, Message, empty},
     providers::Memory,
-    world::{Disk, Machine, Socket, World},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Request, StatusCode};

@@ -2,8 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    io,
-    net::{Ipv4Addr, SocketAddr},
+    net::Ipv4Addr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -15,7 +14,6 @@ use datad_gossip::{
     durable_actors::{Context, MemoryStore, MessageSource},
     key::Key,
     testing::Cluster,
-    world::{Disk, Machine, Socket, World},
 };
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use datad_gossip::{
-    ClusterKey, Credentials, Node, Watched,
+    ClusterKey, Credentials, Node, WatchEvent,
     admin::HoldingState,
     config::NodeConfig,
     key::Key,
@@ -70,7 +70,7 @@ async fn a_slow_reader_of_a_prefix_gets_the_latest_state_of_each_key() {
     let mut changes = client.watch_prefix("a/").unwrap();
     let mut known = BTreeMap::new();
     while known.len() < 10 {
-        if let Some(Watched::Holders { key, holders }) = changes.next().await {
+        if let Some(WatchEvent::Holders { key, holders }) = changes.next().await {
             known.insert(key, holders);
         }
     }
@@ -92,8 +92,8 @@ async fn a_slow_reader_of_a_prefix_gets_the_latest_state_of_each_key() {
     let read = async {
         while !is_right(&known) {
             match tokio::time::timeout(Duration::from_secs(1), changes.next()).await {
-                Ok(Some(Watched::Holders { key, holders })) => drop(known.insert(key, holders)),
-                Ok(Some(Watched::Anew)) => known.clear(),
+                Ok(Some(WatchEvent::Holders { key, holders })) => drop(known.insert(key, holders)),
+                Ok(Some(WatchEvent::Anew)) => known.clear(),
                 Ok(None) => panic!("the node runs"),
                 // What is right now may change later.
                 Ok(Some(_)) | Err(_) => {}

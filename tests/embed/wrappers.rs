@@ -60,7 +60,7 @@ wrapper!(Overriding {
     fn parent_of(&self, _: &Key) -> Option<Key> {
         Key::new("own").ok()
     }
-    fn meanwhile(&self, _: &Key, _: &Parts, _: &[u8]) -> MissPolicy {
+    fn miss_policy(&self, _: &Key, _: &Parts, _: &[u8]) -> MissPolicy {
         MissPolicy::Begin
     }
 });
@@ -135,9 +135,3 @@ async fn the_plan_of_a_mirror_agrees_with_its_methods_and_yields_to_a_wrapper() 
         }
     }
 }
-
-// Programs may use these within `catch_unwind`, and a new private field could end that.
-const _: () = {
-    const fn assert_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    assert_unwind_safe::<(FilesConfig, GitConfig, MirrorConfig)>();
-};

@@ -20,9 +20,9 @@ use imports::{Crate, Sources};
 use petgraph::{algo::tarjan_scc, graphmap::DiGraphMap};
 
 /// The rooms of the library: each may import only from rooms above it.
-const LIBRARY: [&str; 35] = [
+const LIBRARY: [&str; 36] = [
     "syntax",
-    "app/encoding",
+    "encoding",
     "key",
     "limits",
     "hop",
@@ -40,7 +40,7 @@ const LIBRARY: [&str; 35] = [
     "operations",
     "client",
     "admin",
-    "app/services",
+    "app/common",
     "app/cache",
     "app/key_actors",
     "app/durable_actors",
@@ -54,6 +54,7 @@ const LIBRARY: [&str; 35] = [
     "testing",
     "api",
     "gateway",
+    "internal",
     "malformed",
     "lib",
 ];
@@ -70,7 +71,7 @@ const CORE: [&str; 12] = [
     "refresh",
     "router",
     "served",
-    "services",
+    "app",
     "health",
 ];
 

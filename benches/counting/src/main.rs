@@ -4,20 +4,20 @@
 
 #![allow(dead_code, reason = "it runs only what a call does")]
 
-#[path = "../../../src/app/services/meter.rs"]
+#[path = "../../../src/app/common/meter.rs"]
 mod meter;
 #[path = "../../../src/syntax/printable.rs"]
 pub(crate) mod printable;
-#[path = "../../../src/core/services/report.rs"]
+#[path = "../../../src/core/app/report.rs"]
 pub(crate) mod report;
 #[path = "../../../src/core/served.rs"]
 pub(crate) mod served;
-#[path = "../../../src/core/services/statistics.rs"]
+#[path = "../../../src/core/app/statistics.rs"]
 pub(crate) mod statistics;
 
 mod core {
     pub(crate) use crate::served;
-    pub(crate) mod services {
+    pub(crate) mod app {
         pub(crate) use crate::{report, statistics};
     }
 }

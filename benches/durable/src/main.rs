@@ -20,7 +20,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use datad_gossip::{Client, Durable, actor, config::NodeConfig, durable_actors::{Context, MemoryStore, PostgresStore, deadpool_postgres::{Manager, Pool, tokio_postgres::NoTls}}, testing::Cluster};
+use datad_gossip::{
+    Client, Durable, actor,
+    config::NodeConfig,
+    durable_actors::{
+        Context, MemoryStore, PostgresStore,
+        deadpool_postgres::{Manager, Pool, tokio_postgres::NoTls},
+    },
+    testing::Cluster,
+};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::JoinSet;
 

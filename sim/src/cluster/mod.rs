@@ -17,7 +17,7 @@ use std::{
 };
 
 use datad_gossip::{
-    Client, ClusterKey, MemberState, admin::ActorKind, config::NodeConfig, key::NodeName, limits::Limits,
+    Client, ClusterKey, MemberState, admin::ActorKind, config::NodeConfig, internal::limits::Limits, key::NodeName,
 };
 use futures::FutureExt;
 use rand::{Rng, SeedableRng, rngs::StdRng};

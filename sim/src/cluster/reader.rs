@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll, Waker};
 
-use datad_gossip::{Client, Watched, provider::Ownership};
+use datad_gossip::{Client, WatchEvent, provider::Ownership};
 use futures::stream::{BoxStream, StreamExt};
 
 use crate::model::Read;
@@ -12,7 +12,7 @@ const LOOKS: usize = 100;
 
 /// The reader of one node.
 pub(super) struct Reader {
-    changes: BoxStream<'static, Watched>,
+    changes: BoxStream<'static, WatchEvent>,
     ownership: BoxStream<'static, Ownership>,
     at_once: usize,
     known: Read,
@@ -34,7 +34,9 @@ impl Reader {
         let context = &mut Context::from_waker(Waker::noop());
         for _ in 0..self.at_once {
             match self.changes.poll_next_unpin(context) {
-                Poll::Ready(Some(Watched::Holders { key, holders })) => drop(self.known.holders.insert(key, holders)),
+                Poll::Ready(Some(WatchEvent::Holders { key, holders })) => {
+                    drop(self.known.holders.insert(key, holders))
+                }
                 Poll::Ready(Some(_)) => self.known.holders.clear(),
                 Poll::Ready(None) | Poll::Pending => break,
             }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use datad_gossip::{key::Key, provider::Provider, world::FileSystem};
+use datad_gossip::{internal::world::FileSystem, key::Key, provider::Provider};
 
 use super::Data;
 use crate::{

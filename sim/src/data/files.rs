@@ -13,10 +13,10 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use datad_gossip::{
+    internal::world::{FileSystem, OpenAs},
     key::Key,
     provider::Provider,
     providers::Files,
-    world::{FileSystem, OpenAs},
 };
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

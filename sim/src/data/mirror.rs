@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
+    internal::world::FileSystem,
     key::Key,
     provider::{Body, Provider, UpdateError, empty},
     providers::{
@@ -12,7 +13,6 @@ use datad_gossip::{
         files::BlockConfig,
         mirror::{Mirror, MirrorConfig, MirrorKind},
     },
-    world::FileSystem,
 };
 use http::{HeaderValue, Request, Response, StatusCode, header};
 

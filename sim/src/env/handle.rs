@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use datad_gossip::world::Step;
+use datad_gossip::internal::world::Step;
 use futures::future::{BoxFuture, join_all, select};
 use rand::{
     RngExt,

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use datad_gossip::{
     View,
+    internal::placement::Ring,
     key::{Key, NodeName},
-    placement::Ring,
 };
 
 use crate::model::{Snapshot, Violation};
@@ -71,7 +71,7 @@ fn difference(one: &Ring, other: &Ring) -> Vec<NodeName> {
 
 #[cfg(test)]
 mod tests {
-    use datad_gossip::placement::RingOptions;
+    use datad_gossip::internal::placement::RingOptions;
 
     use super::*;
 

@@ -15,7 +15,7 @@
 use std::{any::Any, sync::Arc};
 
 use bytes::BytesMut;
-use datad_gossip::{key::NodeName, world::Sessions};
+use datad_gossip::{internal::world::Sessions, key::NodeName};
 use quinn_proto::{
     ConnectError, ConnectionId, Side, TransportError,
     crypto::{

@@ -9,9 +9,11 @@ use std::{
 };
 
 use datad_gossip::{
+    internal::{
+        limits::Limits,
+        world::{self, Disk, Sessions, Socket, Step, World},
+    },
     key::NodeName,
-    limits::Limits,
-    world::{self, Disk, Sessions, Socket, Step, World},
 };
 use futures::future::BoxFuture;
 use rand::{Rng, SeedableRng, rngs::StdRng};

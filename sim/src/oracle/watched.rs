@@ -11,7 +11,6 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
-    config::NodeConfig,
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Capacity, DataVersion, EarlyListing, Freshness, Lane, Miss, PendingResponse, Provider,

@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use datad_gossip::Member;
 
 use super::{CHECK_INTERVAL, HEALING, Run};
-use crate::{cluster::Machine, model::Violation, script::BuiltinApp};
+use crate::{cluster::Machine, model::Violation};
 
 /// How long the cluster has been whole when the final check starts.
 const SETTLING: Duration = Duration::from_secs(5);

@@ -1,8 +1,8 @@
 //! The data that a script describes.
 
 use datad_gossip::{
+    internal::placement::{Ring, RingOptions},
     key::{Key, NodeName},
-    placement::{Ring, RingOptions},
 };
 use rand::Rng;
 

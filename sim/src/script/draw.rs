@@ -255,7 +255,7 @@ fn small_disks(rng: &mut StdRng, seed: u64, script: &mut Script) {
 
 #[cfg(test)]
 mod tests {
-    use datad_gossip::limits::Limits;
+    use datad_gossip::internal::limits::Limits;
 
     use super::*;
 

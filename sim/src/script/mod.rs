@@ -26,7 +26,7 @@ mod trigger;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use datad_gossip::{config::NodeConfig, key::Zone, limits::Limits};
+use datad_gossip::{config::NodeConfig, internal::limits::Limits, key::Zone};
 use serde::{Deserialize, Serialize};
 
 pub use self::{

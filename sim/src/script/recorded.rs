@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use datad_gossip::{api::Recorded, config::NodeConfig, key::NodeName};
+use datad_gossip::{config::NodeConfig, internal::api::Recorded, key::NodeName};
 use serde::Serialize;
 
 use super::{Cluster, Data, Fault, FaultKind, Left, Measured, Name, Request, RequestKind, Script, ScriptError};

@@ -27,7 +27,7 @@ use super::{
     messages::{Found, Get, GetMany, into_calls},
     settings::Loader,
 };
-use crate::core::services::Participant;
+use crate::core::app::Participant;
 
 /// The most keys of a batch, whose task does not yield between them.
 pub(super) const KEYS_MAX: usize = 4_096;

@@ -11,7 +11,7 @@ use super::{
     key::{self, KeyId},
     settings::{Answer, CacheKey, Cacheable, LoadContext, Loader, Loaders, Settings, Weigher},
 };
-use crate::{app::encoding::value, provider::BoxError};
+use crate::{encoding::value, provider::BoxError};
 
 /// Limits how long a missed invalidation leaves an old value.
 const DEFAULT_TTL: Duration = Duration::from_secs(5 * 60);

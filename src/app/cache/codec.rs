@@ -5,7 +5,7 @@ use std::{any::Any, sync::Arc};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::app::encoding::{
+use crate::encoding::{
     fields::Fields,
     size,
     value::{self, Format},

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::codec::Value;
 use crate::{
-    app::encoding::{fields::Fields, value::Format},
-    core::services::Reload,
+    core::app::Reload,
+    encoding::{fields::Fields, value::Format},
 };
 
 #[derive(Clone)]

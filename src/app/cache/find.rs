@@ -13,7 +13,7 @@ use super::{
     messages::{Found, Get, Peek, Purpose},
     store::Ticket,
 };
-use crate::{app::services::deadlock, core::services::Participant};
+use crate::{app::common::deadlock, core::app::Participant};
 
 /// For whom a node looks for a value.
 #[derive(Clone, Copy, PartialEq, Eq)]

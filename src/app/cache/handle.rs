@@ -13,7 +13,7 @@ use super::{
     untyped::{KeyList, UntypedCache},
     write::Written,
 };
-use crate::{app::services::Service, client::Client, core::services::CacheUsage};
+use crate::{app::common::Service, client::Client, core::app::CacheUsage};
 
 /// A read-through cache that all nodes share. Cheap to clone.
 ///

@@ -32,10 +32,10 @@ use super::{
     store::Block,
 };
 use crate::{
-    app::services::Retry,
+    app::common::Retry,
     core::{
+        app::{Group, Invalidated, Participant},
         membership::MemberState,
-        services::{Group, Invalidated, Participant},
     },
     key::Key,
     util::trace,

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::{error::CacheError, settings::CacheKey};
 use crate::{
-    app::encoding::{
+    encoding::{
         id_shape, json,
         value::{self, Format},
     },

@@ -17,10 +17,10 @@ use super::{
     messages::{Compare, Missed, NO_GROUP},
 };
 use crate::{
-    app::services::Retry,
+    app::common::Retry,
     core::{
+        app::{Access, Group, Invalidated, Participant, Replay, Standing},
         membership::Absence,
-        services::{Access, Group, Invalidated, Participant, Replay, Standing},
     },
     key::Key,
 };

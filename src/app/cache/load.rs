@@ -17,7 +17,7 @@ use super::{
     slots,
 };
 use crate::{
-    app::services::{deadlock::Task, is_panic, isolated},
+    app::common::{deadlock::Task, is_panic, isolated},
     client::Client,
     util::trace,
 };

@@ -29,15 +29,15 @@ use super::{
     store::{Store, Ticket},
 };
 use crate::{
-    app::services::{
+    app::common::{
         CurrentGroup, Home,
         calls::{self, Address, Call, WhenFull},
         deadlock::{self, TaskId},
     },
     core::{
+        app::{CacheUsage, Group, Participant, Standing, statistics::Failures},
         membership::{ServiceId, View},
         router::RetryBudget,
-        services::{CacheUsage, Group, Participant, Standing, statistics::Failures},
     },
     key::Key,
     runtime::Shared,

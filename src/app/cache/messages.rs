@@ -6,8 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    app::{encoding::fields::Fields, services::calls::Call},
-    core::services::{Participant, Replay},
+    app::common::calls::Call,
+    core::app::{Participant, Replay},
+    encoding::fields::Fields,
     key::NodeName,
 };
 
@@ -131,7 +132,7 @@ pub(super) enum Round {
     Unblock,
 }
 
-/// Exchanges the numbers of missed invalidations (`core/services/coherence.rs`). The reply is `None` while the
+/// Exchanges the numbers of missed invalidations (`core/app/coherence.rs`). The reply is `None` while the
 /// groups differ.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Compare {
@@ -230,7 +231,7 @@ pub(super) fn into_calls<T>(items: impl IntoIterator<Item = T>, size: impl Fn(&T
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{app::services::calls::encode, core::services::Invalidated};
+    use crate::{app::common::calls::encode, core::app::Invalidated};
 
     #[test]
     fn the_wire_form_is_pinned() {

@@ -26,7 +26,7 @@
 //! | `write` | an invalidation that follows the application's write |
 //! | `lease` | whether this node may have missed one, and the replay of those that it has |
 //! | `report` | what operators see |
-//! | `service` | registers a cache with a node |
+//! | `registration` | registers a cache with a node |
 
 mod batch;
 mod builder;
@@ -45,10 +45,10 @@ mod load;
 mod local;
 mod messages;
 mod read;
+mod registration;
 mod repair;
 mod replicate;
 mod report;
-mod service;
 mod settings;
 mod slots;
 mod store;
@@ -63,4 +63,4 @@ pub use self::{
     settings::{CacheKey, Cacheable, LoadContext},
     write::Written,
 };
-pub use crate::core::services::CacheUsage;
+pub use crate::core::app::CacheUsage;

@@ -29,8 +29,9 @@ use super::{
     transfer::Arrival,
 };
 use crate::{
-    app::{encoding::value, services::deadlock},
-    core::services::{Reload, ReloadStep},
+    app::common::deadlock,
+    core::app::{Reload, ReloadStep},
+    encoding::value,
     key::Key,
     util::trace,
 };

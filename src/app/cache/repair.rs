@@ -24,8 +24,8 @@ use super::{
     messages::{CALL_BYTES_MAX, Found, PeekMany, ReplicateMany, into_calls},
 };
 use crate::{
-    app::services::Retry,
-    core::services::{Group, Participant},
+    app::common::Retry,
+    core::app::{Group, Participant},
     key::Key,
 };
 

@@ -14,7 +14,7 @@ use super::{
     messages::{Peek, Replicate},
 };
 use crate::{
-    core::services::{Group, Participant},
+    core::app::{Group, Participant},
     key::Key,
 };
 

@@ -4,7 +4,7 @@ use futures::future::BoxFuture;
 
 use super::{key::key_text, local::Local};
 use crate::{
-    core::services::{
+    core::app::{
         CacheUsage,
         report::{AppReport, CacheReport, Waiting},
     },

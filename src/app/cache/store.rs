@@ -19,7 +19,7 @@ use super::{
     key::ALL_KEYS,
     messages::Caller,
 };
-use crate::core::services::{CacheUsage, Invalidated, Reload};
+use crate::core::app::{CacheUsage, Invalidated, Reload};
 
 pub(super) struct Store {
     entries: Entries,
@@ -231,7 +231,10 @@ mod tests {
     use super::*;
 
     fn block() -> Block {
-        Block { until: Instant::now(), caller: None }
+        Block {
+            until: Instant::now(),
+            caller: Caller { node: crate::key::NodeName::new("n1").unwrap(), incarnation: None },
+        }
     }
 
     #[tokio::test]

@@ -15,13 +15,13 @@ use super::{
     key::KeyId,
     local::Local,
     messages::{Get, Purpose},
-    service::{Definition, Registration},
+    registration::{Definition, Registration},
     settings::{Loaders, Settings},
 };
 use crate::{
-    app::services::Service,
+    app::common::Service,
     client::{Client, HandlerRun},
-    core::services::CacheUsage,
+    core::app::CacheUsage,
     runtime::Shared,
 };
 

@@ -16,11 +16,11 @@ use super::{
 };
 use crate::{
     app::{
+        common::{isolated, meter::MeteredCall, spans},
         key_actors::{Admission, Order, Outcome, Outcomes, Payload},
-        services::{isolated, meter::MeteredCall, spans},
     },
     client::Barrier,
-    core::services::change::{RowSet, whole_ms},
+    core::app::change::{RowSet, whole_ms},
     key::Key,
     util::trace,
 };

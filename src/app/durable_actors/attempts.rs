@@ -1,4 +1,4 @@
-//! Writes the records that count [attempts which end with their process](crate::core::services::attempts), and looks for those.
+//! Writes the records that count [attempts which end with their process](crate::core::app::attempts), and looks for those.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tracing::{debug, warn};
 
 use super::host::Host;
 use crate::{
-    core::services::{
+    core::app::{
         attempts::{BACKOFF_MAX, Caution, StoreTime, is_noted_by},
         change::{QueueId, whole_ms},
         message_tables::{Attempt, StoredMessage},

@@ -12,10 +12,8 @@ use super::{
     record::{OldState, Snapshot, decode_message},
 };
 use crate::{
-    app::{
-        encoding::{digest::is_equivalent, json, message, round_trip::Original, size},
-        key_actors::{Order, Outcome, Payload, Protocol, decode_order},
-    },
+    app::key_actors::{Order, Outcome, Payload, Protocol, decode_order},
+    encoding::{digest::is_equivalent, json, message, round_trip::Original, size},
     provider::{BoxError, reply_line, success_line},
 };
 

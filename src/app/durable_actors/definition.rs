@@ -22,7 +22,7 @@ use super::{
 use crate::{
     app::key_actors::{ActorContext, IdType, Protocol},
     client::{Client, HandlerRun},
-    core::services::change::MessageId,
+    core::app::change::MessageId,
 };
 
 /// The state of an actor that survives crashes. A new one starts as its `Default`. Encoded, it has at most 16 MiB.

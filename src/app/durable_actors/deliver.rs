@@ -25,8 +25,8 @@ use super::{
     state::{Cause, Job},
 };
 use crate::{
-    app::services::{meter::Queued, spans},
-    core::services::{
+    app::common::{meter::Queued, spans},
+    core::app::{
         attempts::{Caution, unlike_a_note},
         backlog::FailedAttempt,
         change::{QueueId, RowSet, whole_ms},

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     app::key_actors::{Payload, Protocol, ReplyKind, Route, Unanswered},
     client::{Client, HandlerRun},
-    core::services::change::MessageId,
+    core::app::change::MessageId,
     key::Key,
 };
 

@@ -23,19 +23,19 @@ use super::{
 };
 use crate::{
     app::{
+        common::{CurrentGroup, Home, meter::Meter},
         key_actors::Intake,
-        services::{CurrentGroup, Home, meter::Meter},
     },
     client::Client,
     core::{
-        membership::MemberState,
-        services::{
+        app::{
             Group, IdleTable, Rivalry,
             attempts::{StoreTime, Tenures},
             backlog::Backlog,
             deliveries::Deliveries,
             neighbours::Neighbours,
         },
+        membership::MemberState,
     },
     key::Key,
     runtime::Shared,

@@ -17,15 +17,15 @@ use super::{
 };
 use crate::{
     app::{
-        encoding::id_shape::{IdShape, Likeness, fields_of},
-        key_actors::{IdType, Protocol, check_type, group, key_of},
-        services::{
+        common::{
             Retry,
             calls::{self, Call, WhenFull},
         },
+        key_actors::{IdType, Protocol, check_type, group, key_of},
     },
     client::Client,
     core::membership::Capability,
+    encoding::id_shape::{IdShape, Likeness, fields_of},
     key::Key,
     util::single_flight::SingleFlight,
 };

@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{reply::Call, state::State, store::StateId};
 use crate::{
-    app::services::meter::Activity,
+    app::common::meter::Activity,
     client::Barrier,
-    core::services::{
+    core::app::{
         change::RowSet,
         commits::{Commits, Epoch, RowRead},
     },

@@ -16,23 +16,21 @@ use super::{
     record::{OldState, decode_message},
 };
 use crate::{
-    app::{
-        encoding::json,
-        services::{
-            Retry,
-            calls::{self, Address, Call, WhenFull},
-        },
+    app::common::{
+        Retry,
+        calls::{self, Address, Call, WhenFull},
     },
     client::Client,
     core::{
-        membership::ServiceId,
-        services::{
+        app::{
             Group,
             change::{MessageId, QueueId},
             message_tables::StoredMessage,
             reach::Unreachable,
         },
+        membership::ServiceId,
     },
+    encoding::json,
     key::Key,
 };
 

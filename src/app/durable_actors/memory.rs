@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
-    core::services::{
+    core::app::{
         change::{Change, MessageId, QueueId, StateChange},
         message_tables::{Attempt, DueQueue, MessageTables, QueueHead, StoredMessage},
     },

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::core::services::{change::MessageId, message_tables::StoredMessage};
+use crate::core::app::{change::MessageId, message_tables::StoredMessage};
 
 /// What the handler of a message or a timer shares with its delivery.
 pub(super) struct MessageRun {

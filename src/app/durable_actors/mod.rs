@@ -7,7 +7,7 @@
 // | --- | --- |
 // | `definition`, `message_run`, `handle`, `store`, `record` | the public API, and the stored form of a state |
 // | `behavior` | hides the actor's types from the host |
-// | `service`, `host` | registers a type, and keeps the table of its actors |
+// | `registration`, `host` | registers a type, and keeps the table of its actors |
 // | `instance`, `state` | one actor in memory |
 // | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
@@ -43,10 +43,10 @@ mod postgres;
 mod queries;
 mod quota;
 mod record;
+mod registration;
 mod reply;
 mod report;
 mod run;
-mod service;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod state;
@@ -72,8 +72,8 @@ pub use self::{
     store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
     watch::{Watch, WatchError},
 };
-pub(crate) use self::{handle::Repetition, service::DurableType};
-pub use crate::core::services::{
+pub(crate) use self::{handle::Repetition, registration::DurableType};
+pub use crate::core::app::{
     change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},
     message_tables::{Attempt, DueQueue, MessageTables, QueueHead, StoredMessage},
 };

@@ -20,16 +20,16 @@ use tracing::{Instrument, info, warn};
 
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
-    app::services::{StoreSettings, isolated},
+    app::common::{StoreSettings, isolated},
     core::{
-        membership::{Member, MemberState, StoreRank, StoreReport},
-        services::{
+        app::{
             Group, StoreHealth,
             change::{Change, StateChange},
             report::{DurableReport, Outage},
             seniority::{Seniority, Tenancy},
             statistics::Failures,
         },
+        membership::{Member, MemberState, StoreRank, StoreReport},
     },
     key::NodeName,
     provider::BoxError,

@@ -18,15 +18,15 @@ use tracing::debug;
 use super::host::{Host, Placement, Stage};
 use crate::{
     app::{
-        key_actors::Claim,
-        services::{
+        common::{
             Retry,
             calls::{self, Address, Call, WhenFull},
         },
+        key_actors::Claim,
     },
     core::{
+        app::{Group, Participant, handoff::Vote},
         membership::Absence,
-        services::{Group, Participant, handoff::Vote},
     },
     key::Key,
 };

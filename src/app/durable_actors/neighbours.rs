@@ -1,5 +1,5 @@
-//! Looks for the [other users](crate::core::services::neighbours) of a type's store, and finds out
-//! [which cluster hosts](crate::core::services::seniority). One host sends the regular heartbeats of its cluster.
+//! Looks for the [other users](crate::core::app::neighbours) of a type's store, and finds out
+//! [which cluster hosts](crate::core::app::seniority). One host sends the regular heartbeats of its cluster.
 //!
 //! These requests bypass the monitor, so their failures say nothing about the store.
 
@@ -14,8 +14,8 @@ use super::{
     store::{SaveError, StateId},
 };
 use crate::{
-    app::services::{calls, isolated},
-    core::services::{
+    app::common::{calls, isolated},
+    core::app::{
         neighbours::{HEARTBEAT_INTERVAL, Heartbeat},
         seniority::{ClusterId, KnownClusters, Seniority, Tenancy},
     },

@@ -16,11 +16,11 @@ use super::{
 };
 use crate::{
     app::{
+        common::Retry,
         key_actors::{Protocol, group},
-        services::Retry,
     },
     client::{Client, HandlerRun},
-    core::services::{
+    core::app::{
         change::{Change, MessageId, NewMessage, QueueId, whole_ms},
         reach::{self, Sightings, Unreachable},
     },

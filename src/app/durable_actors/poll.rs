@@ -7,7 +7,7 @@ use tracing::{debug, warn};
 
 use super::{host::Host, store::MessageStore};
 use crate::{
-    core::services::{
+    core::app::{
         deliveries::Lane,
         message_tables::DueQueue,
         poll::{Findings, POLL_INTERVAL, POLL_ROWS_MAX, Poll, Scan},

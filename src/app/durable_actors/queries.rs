@@ -12,8 +12,8 @@ use super::{
     store::{MessageStore, StateId},
 };
 use crate::{
-    app::services::calls::Call,
-    core::services::{
+    app::common::calls::Call,
+    core::app::{
         change::{MessageId, QueueId},
         message_tables::StoredMessage,
     },

@@ -2,7 +2,7 @@
 
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
-use crate::core::services::deliveries::{Lane, failing_share};
+use crate::core::app::deliveries::{Lane, failing_share};
 
 /// Each read may return the largest message, so this bounds the memory of the replies.
 const READS_MAX: usize = 256;

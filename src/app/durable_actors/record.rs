@@ -7,7 +7,8 @@ use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::app::{
+use crate::{
+    app::common::calls,
     encoding::{
         digest::Digest,
         fields::Fields,
@@ -15,7 +16,6 @@ use crate::app::{
         round_trip::{BestEncoding, Original},
         value::{self, Format},
     },
-    services::calls,
 };
 
 /// A state as it was saved, perhaps by an earlier version of its type.

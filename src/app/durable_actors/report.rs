@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use super::{host::Host, instance::Instance};
 use crate::{
     app::key_actors::{Describe, Description},
-    core::services::{
+    core::app::{
         report::{AppReport, DurableReport, SecondCluster},
         seniority::Tenancy,
         statistics::ActorLoad,

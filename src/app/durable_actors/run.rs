@@ -1,4 +1,4 @@
-//! The second half of a call: its handler, and the [round](crate::core::services::commits) that releases its reply. It runs in a task
+//! The second half of a call: its handler, and the [round](crate::core::app::commits) that releases its reply. It runs in a task
 //! of its own, so it does not end with its caller.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,11 +17,11 @@ use super::{
 };
 use crate::{
     app::{
+        common::{deadlock::Task, is_panic, isolated, spans},
         key_actors::ActorContext,
-        services::{deadlock::Task, is_panic, isolated, spans},
     },
     client::{Barrier, Client, HandlerRun},
-    core::services::{
+    core::app::{
         change::Change,
         commits::{Admitted, Round},
     },

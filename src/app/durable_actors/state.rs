@@ -13,9 +13,9 @@ use super::{
     record::{RecordedOutcome, Snapshot},
 };
 use crate::{
-    app::{cache::CacheError, key_actors::Payload, services::calls},
+    app::{cache::CacheError, common::calls, key_actors::Payload},
     client::HandlerRun,
-    core::services::{
+    core::app::{
         change::{Change, NewOutcome, RowSet, StateChange},
         commits::RowRead,
     },

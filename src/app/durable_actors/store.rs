@@ -6,9 +6,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-pub(super) use crate::core::services::neighbours::OldestSnapshot;
+pub(super) use crate::core::app::neighbours::OldestSnapshot;
 use crate::{
-    core::services::{
+    core::app::{
         change::{Change, MessageId, QueueId},
         message_tables::{Attempt, DueQueue, QueueHead, StoredMessage},
     },

@@ -13,11 +13,11 @@ use tracing::warn;
 use super::host::Host;
 use crate::{
     app::{
+        common::calls::{self, Address, Call, WhenFull},
         key_actors::{Protocol, group},
-        services::calls::{self, Address, Call, WhenFull},
     },
     client::Client,
-    core::services::{
+    core::app::{
         change::{Change, QueueId},
         deliveries::Lane,
         poll::POLL_INTERVAL,

@@ -11,18 +11,18 @@ use super::{
 };
 use crate::{
     app::{
+        common::calls::{self, Address, Call, WhenFull},
         durable_actors::{
             ActorId, Cursor, Durable, DurableActors, DurableHandle, InspectError, MessageId, Page, PendingMessage,
         },
-        encoding::json,
         key_actors::{Describe, Description, KEYS_LISTED, KeyActor, KeyActorHandle, ListKeys},
-        services::calls::{self, Address, Call, WhenFull},
     },
     client::Client,
     core::{
+        app::{Group, Participant, reach::Unreachable},
         membership::ServiceId,
-        services::{Group, Participant, reach::Unreachable},
     },
+    encoding::json,
     key::Key,
 };
 

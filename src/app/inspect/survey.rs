@@ -9,12 +9,12 @@ use futures::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    app::services::calls::{self, Address, Call, Link, WhenFull},
+    app::common::calls::{self, Address, Call, Link, WhenFull},
     client::Client,
     core::{
+        app::report::AppReport,
         health::{Finding, diagnose_app, has_departed},
         membership::{Member, MemberState, View},
-        services::report::AppReport,
     },
     key::{Key, NodeName},
     provider::Handlers,

@@ -6,8 +6,8 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use super::host::Host;
 use crate::core::{
+    app::{Group, Handover, Retreat},
     membership::{Absence, Member},
-    services::{Group, Handover, Retreat},
 };
 
 impl Host {

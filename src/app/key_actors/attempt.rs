@@ -12,18 +12,18 @@ use super::{
     protocol::Protocol,
 };
 use crate::{
-    app::services::{
+    app::common::{
         Retry,
         calls::{self, Address, WhenFull},
     },
     client::{Client, MessageError, UNREADABLE},
-    core::services::Group,
+    core::app::Group,
     key::{Key, NodeName},
     net::{
         CallError,
         wire::{Rejection, multiplex::ServiceCall},
     },
-    request::{Undelivered, service},
+    request::{Undelivered, direct_call},
     route_error::AttemptError,
 };
 
@@ -62,7 +62,7 @@ impl Delivery<'_> {
     pub(super) async fn send(&self, order: Bytes) -> Sent {
         let shared = self.client.shared();
         let call = ServiceCall { path: self.protocol.orders.path(), key: self.key.clone(), body: order.clone() };
-        let Some(mut replies) = service::start(shared, self.node, call).await else {
+        let Some(mut replies) = direct_call::start(shared, self.node, call).await else {
             return self.send_as_message(order).boxed().await;
         };
         loop {

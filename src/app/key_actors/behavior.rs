@@ -14,7 +14,7 @@ use super::{
     protocol::{Protocol, decode_order},
 };
 use crate::{
-    app::encoding::{round_trip::BestEncoding, value},
+    encoding::{round_trip::BestEncoding, value},
     provider::{BoxError, reply_line},
 };
 

@@ -1,4 +1,4 @@
-//! The task that carries out the [handoff protocol](crate::core::services::handoff) for one key: it claims the key, runs
+//! The task that carries out the [handoff protocol](crate::core::app::handoff) for one key: it claims the key, runs
 //! the instance, and offers its state to the next host.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -20,13 +20,13 @@ use super::{
     payload::Payload,
 };
 use crate::{
-    app::services::{
+    app::common::{
         Retry,
         calls::{self, Address, Call, WhenFull},
         isolated,
     },
     client::Client,
-    core::services::{
+    core::app::{
         Participant,
         handoff::{Grant, Handoff, Place, Step, Verdict, Vote, needs_second_round},
     },

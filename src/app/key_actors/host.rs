@@ -22,14 +22,16 @@ use super::{
     protocol::Protocol,
 };
 use crate::{
-    app::services::{
+    app::common::{
         CurrentGroup, Home,
         meter::{Activity, Meter},
     },
-    core::membership::MemberState,
-    core::services::{
-        Group, Participant, Silences,
-        handoff::{Handoff, Place, Slot, Vote},
+    core::{
+        app::{
+            Group, Participant, Silences,
+            handoff::{Handoff, Place, Slot, Vote},
+        },
+        membership::MemberState,
     },
     key::{Key, NodeName},
     util::log_throttle::LogThrottle,

@@ -11,8 +11,8 @@ use foldhash::quality::FixedState;
 use serde::Serialize;
 
 use crate::{
-    app::encoding::id_shape::{self, IdShape},
     client::Client,
+    encoding::id_shape::{self, IdShape},
     key::Key,
 };
 

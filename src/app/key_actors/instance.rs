@@ -25,7 +25,7 @@ use super::{
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::services::{Home, deadlock::Task, meter::Activity, spans},
+    app::common::{Home, deadlock::Task, meter::Activity, spans},
     provider::BoxError,
 };
 

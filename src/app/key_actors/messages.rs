@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::payload::Payload;
 use crate::{
-    app::services::calls::Call,
-    core::services::{
+    app::common::calls::Call,
+    core::app::{
         Participant, Testimony,
         handoff::{Verdict, Vote},
         statistics::ActorLoad,
@@ -175,7 +175,7 @@ impl Call for Release {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{app::services::calls::encode, core::services::handoff::Handoff};
+    use crate::{app::common::calls::encode, core::app::handoff::Handoff};
 
     #[test]
     fn requests_and_replies_are_pinned() {

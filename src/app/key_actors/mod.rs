@@ -21,8 +21,8 @@
 //! | `intake` | limits, withdraws and answers the calls at a host |
 //! | `id` | turns the id of an actor into its key |
 //! | `host` | the local keys of one actor type |
-//! | `service` | registers an actor type, and handles its messages |
-//! | `driver` | carries out the protocol of `core/services/handoff.rs` for one key |
+//! | `registration` | registers an actor type, and handles its messages |
+//! | `driver` | carries out the protocol of `core/app/handoff.rs` for one key |
 //! | `mover` | moves the actors that belong elsewhere, some at a time |
 //! | `absence` | leaves the group after this node has stepped aside |
 //! | `witness` | passes on the silent hosts when this node stops |
@@ -50,9 +50,9 @@ mod observed;
 mod payload;
 mod policy;
 mod protocol;
+mod registration;
 mod report;
 mod route;
-mod service;
 mod witness;
 
 pub use self::{
@@ -69,6 +69,6 @@ pub(crate) use self::{
     payload::Payload,
     policy::Policy,
     protocol::{Protocol, decode_order},
+    registration::ActorType,
     route::{ReplyKind, Route, check_type},
-    service::ActorType,
 };

@@ -8,7 +8,7 @@ use tokio::{sync::oneshot, time::timeout};
 use tracing::warn;
 
 use super::host::Host;
-use crate::{core::services::handoff::Place, key::Key};
+use crate::{core::app::handoff::Place, key::Key};
 
 const CONCURRENT_MOVES: usize = 256;
 /// A move that takes longer, such as that of a busy actor, makes room for another one.

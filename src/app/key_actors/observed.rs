@@ -15,7 +15,7 @@ use super::{
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::services::{deadlock::Task, isolated, meter::Activity},
+    app::common::{deadlock::Task, isolated, meter::Activity},
     provider::BoxError,
     runtime::Shared,
 };

@@ -9,12 +9,10 @@ use super::{
     payload::Payload,
 };
 use crate::{
-    app::{
-        encoding::message,
-        services::{deadlock::TaskId, spans},
-    },
+    app::common::{deadlock::TaskId, spans},
     client::{MESSAGE_BYTES_MAX, MessageError},
     core::membership::ServiceId,
+    encoding::message,
     key::Key,
     provider::MessageType,
 };

@@ -12,7 +12,7 @@ use super::{
     messages::{Describe, Description, KEYS_LISTED, ListKeys},
 };
 use crate::{
-    core::services::report::AppReport,
+    core::app::report::AppReport,
     key::Key,
     runtime::context::{REPORT_SLICE_ACTORS, Reporter},
 };

@@ -21,11 +21,11 @@ use super::{
     protocol::Protocol,
 };
 use crate::{
-    app::services::{Retry, deadlock, spans},
+    app::common::{Retry, deadlock, spans},
     client::{Client, HandlerRun, MessageError},
     core::{
+        app::Group,
         membership::{Capability, MemberState},
-        services::Group,
     },
     key::{Key, NodeName},
     request::Undelivered,

@@ -8,11 +8,11 @@ use tracing::warn;
 
 use super::{host::Host, messages::Inherit};
 use crate::{
-    app::services::{
+    app::common::{
         Retry,
         calls::{self, Address, WhenFull},
     },
-    core::services::{Participant, Testimony},
+    core::app::{Participant, Testimony},
     key::Key,
 };
 

@@ -8,7 +8,7 @@ use std::{convert::Infallible, fmt};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::app::encoding::message;
+use crate::encoding::message;
 
 /// Within a reply of 4 MiB, JSON may be escaped to twice its size.
 const REFUSAL_BYTES_MAX: usize = 1 << 20;

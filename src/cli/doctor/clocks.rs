@@ -4,7 +4,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use datad_gossip::api::{Clock, Member};
+use datad_gossip::internal::api::{Clock, Member};
 use futures::future::join_all;
 use serde_json::json;
 

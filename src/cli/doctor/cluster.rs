@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use datad_gossip::{
     admin::Obstacle,
-    api::{Clock, Member, Status},
+    internal::api::{Clock, Member, Status},
 };
 
 use super::finding::Finding;

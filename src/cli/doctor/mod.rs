@@ -19,7 +19,7 @@ mod visit;
 
 use anyhow::anyhow;
 use clap::Args;
-use datad_gossip::api::{Member, Status};
+use datad_gossip::internal::api::{Member, Status};
 
 use self::finding::Finding;
 use super::{

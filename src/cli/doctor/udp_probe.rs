@@ -9,7 +9,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use datad_gossip::{
     admin::Obstacle,
-    api::{Member, Status},
+    internal::api::{Member, Status},
 };
 use futures::{StreamExt, future::join_all, stream};
 use quinn::udp::{UdpSockRef, UdpSocketState};

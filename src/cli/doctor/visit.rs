@@ -5,7 +5,7 @@ use std::time::Duration;
 use datad_gossip::{
     Node, StartError,
     admin::Obstacle,
-    api::{Member, Status},
+    internal::api::{Member, Status},
     key::NodeName,
 };
 

@@ -6,7 +6,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, bail, ensure};
-use datad_gossip::api::{Member, Mirror, UpdatedKey};
+use datad_gossip::{
+    api::Mirror,
+    internal::api::{Member, UpdatedKey},
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, header};
 use tokio::time::Instant;

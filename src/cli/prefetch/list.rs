@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use datad_gossip::syntax::lines;
+use datad_gossip::internal::syntax::lines;
 use url::Url;
 
 use crate::cli::{ask::parse_key, endpoint::in_path, provider::without_user};

@@ -14,7 +14,7 @@ use std::{cell::RefCell, path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use datad_gossip::syntax::parse_duration;
+use datad_gossip::internal::syntax::parse_duration;
 use futures::{FutureExt, StreamExt, stream};
 use serde::Serialize;
 

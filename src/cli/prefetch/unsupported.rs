@@ -1,6 +1,6 @@
 //! Recognizes the dependency files that `prefetch` cannot read. As lists of keys, they would send private names to an origin. Pure.
 
-use datad_gossip::syntax::lines;
+use datad_gossip::internal::syntax::lines;
 use wildmatch::WildMatch;
 
 pub(super) const ADVICE: &str = "expected a package-lock.json, uv.lock or Cargo.lock, or a list of keys. \

@@ -3,7 +3,7 @@
 use std::{error::Error, path::PathBuf};
 
 use clap::{Arg, Command, FromArgMatches, Id, builder::Resettable};
-use datad_gossip::syntax::parse_duration;
+use datad_gossip::internal::syntax::parse_duration;
 use serde::Serialize;
 use toml::{Table, Value};
 

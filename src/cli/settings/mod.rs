@@ -37,7 +37,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Arg, Args, Command};
 use datad_gossip::{
     config::{NodeConfig, RefreshPolicy},
-    syntax::read_text,
+    internal::syntax::read_text,
 };
 use serde::Serialize;
 

@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use clap::Args;
 use datad_gossip::{
     config::{LastCopies, OriginLimit, ProfileName, RefreshPolicy},
+    internal::syntax::parse_duration,
     key::{Zone, ZoneError},
-    syntax::parse_duration,
 };
 use serde::{Deserialize, Serialize, Serializer, de::IntoDeserializer};
 

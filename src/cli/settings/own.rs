@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Args;
-use datad_gossip::{ClusterKey, Credentials, gateway::Certificate, key::NodeName, syntax::parse_duration};
+use datad_gossip::{ClusterKey, Credentials, gateway::Certificate, internal::syntax::parse_duration, key::NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::{

@@ -1,7 +1,7 @@
 //! Reports mistyped and misplaced names of settings and environment variables.
 
 use clap::{Arg, Command, error::ContextKind};
-use datad_gossip::syntax::unknown_variables;
+use datad_gossip::internal::syntax::unknown_variables;
 
 use super::{names, values::is_by_prefix};
 use crate::cli::features;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use datad_gossip::api::{Latency, OriginState, SourceUsage, Usage};
+use datad_gossip::internal::api::{Latency, OriginState, SourceUsage, Usage};
 
 use crate::cli::table::{Table, bytes_text, hit_ratio};
 

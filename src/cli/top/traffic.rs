@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use datad_gossip::api::{Usage, UsageCounts};
+use datad_gossip::internal::api::{Usage, UsageCounts};
 
 use crate::cli::table::bytes_text;
 

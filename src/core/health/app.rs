@@ -8,11 +8,11 @@ use super::{
 };
 use crate::{
     core::{
-        membership::View,
-        services::{
+        app::{
             report::{ActorReport, AppReport, CacheReport, DurableReport, Incident, Queue, StuckMessage},
             statistics::BLOCKED_AFTER,
         },
+        membership::View,
     },
     key::NodeName,
     syntax::printable::printable,
@@ -334,7 +334,7 @@ fn time(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::services::report::Waiting;
+    use crate::core::app::report::Waiting;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::finding::{Finding, Severity};
 use crate::{
     core::{
+        app::Stores,
         membership::{StoreReport, View},
-        services::Stores,
     },
     key::NodeName,
 };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::{
     capabilities::Capability,
-    services::ServiceId,
+    hosted::ServiceId,
     stalls::STALLING,
     view::{Member, View},
 };

@@ -40,6 +40,7 @@ pub(crate) mod address;
 mod capabilities;
 pub(crate) mod clocks;
 mod gone;
+mod hosted;
 mod load;
 mod local_health;
 mod mass_failure;
@@ -54,7 +55,6 @@ mod roster;
 mod saved;
 mod seeds;
 mod serves;
-mod services;
 mod settings;
 mod stalls;
 mod store_report;
@@ -66,6 +66,7 @@ pub(crate) use self::{
     capabilities::Capability,
     clocks::{ANNOUNCE_INTERVAL, Clocks},
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
+    hosted::{ServiceId, Services},
     local_health::LocalHealth,
     mass_failure::MassFailure,
     newcomer::Newcomer,
@@ -78,7 +79,6 @@ pub(crate) use self::{
     saved::SavedRoster,
     seeds::{Joining, Solitude},
     serves::Serves,
-    services::{ServiceId, Services},
     settings::{SharedSettings, is_origin_setting},
     stalls::{Stalls, Substitute},
     store_report::{StoreRank, StoreReport},

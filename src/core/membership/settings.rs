@@ -138,6 +138,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::core::membership::Capability;
 
     #[test]
     fn differences_are_named_with_both_values() {

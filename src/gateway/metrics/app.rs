@@ -9,8 +9,8 @@ use prometheus_client::{
 
 use super::samples::{Values, write};
 use crate::core::{
+    app::report::{ActorReport, AppReport, CacheReport, DurableReport, Waiting},
     served::{BUCKETS, Latencies},
-    services::report::{ActorReport, AppReport, CacheReport, DurableReport, Waiting},
 };
 
 /// A metric's name, type, help text and getter.

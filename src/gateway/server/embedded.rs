@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::idle_connections::{Activity, IdleConnections};
 use crate::{
     client::transport::unrouted,
-    gateway::{auth::access::Peer, service::Service, state::Closing},
+    gateway::{auth::access::Peer, dispatch::Service, state::Closing},
     provider::BoxError,
 };
 

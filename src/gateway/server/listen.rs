@@ -40,7 +40,7 @@ use super::{
     idle_connections::{Activity, IdleConnections, slot},
     turns::Turns,
 };
-use crate::gateway::{auth::access::Peer, service::Service, state::Closing};
+use crate::gateway::{auth::access::Peer, dispatch::Service, state::Closing};
 
 /// The timeout for the next request's headers, and thus the keep-alive timeout. It matches other servers, so that load
 /// balancers do not race with it.

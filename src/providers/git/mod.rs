@@ -30,7 +30,7 @@ mod lfs;
 mod mirror;
 mod origin;
 mod path;
-mod process;
+pub(crate) mod process;
 mod protocol;
 mod provider;
 mod push;
@@ -44,11 +44,7 @@ mod tests;
 
 pub use self::{
     config::{GitConfig, GitError},
-    process::{
-        tools::{Input, Output, Process, Run, Running, Tools, Usage},
-        version::GitVersion,
-    },
+    process::version::GitVersion,
     push::PushPolicy,
     setup::Git,
 };
-pub use super::programs::{Port, Stream, limit_supervisor};

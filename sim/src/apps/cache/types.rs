@@ -2,17 +2,17 @@
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
-use datad_gossip::{Cache, Cacheable, Client, NodeBuilder};
+use datad_gossip::{Cache, CacheKey, Cacheable, Client, NodeBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::{env::Env, invariants::s41_cache};
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct OldKey {
     id: u8,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct NewKey {
     id: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,7 +44,7 @@ pub(super) fn setup(node: NodeBuilder, env: &Env) -> NodeBuilder {
     if env.chance(0.5) { node.cache(&cache(old_value)) } else { node.cache(&cache(new_value)) }
 }
 
-fn cache<K: Cacheable, V: Cacheable>(load: fn(&K) -> Option<V>) -> Cache<K, V> {
+fn cache<K: CacheKey, V: Cacheable>(load: fn(&K) -> Option<V>) -> Cache<K, V> {
     Cache::builder("types").loader(move |key, _| async move { anyhow::Ok(load(&key)) })
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn read(client: Client, env: Env) {
 }
 
 /// Reads `keys`, if this process has their type.
-async fn check<K: Cacheable, V: Cacheable + PartialEq + Debug>(
+async fn check<K: CacheKey, V: Cacheable + PartialEq + Debug>(
     client: &Client,
     env: &Env,
     keys: &[K],

@@ -19,10 +19,12 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
+    internal::{
+        git::{Port, Process, Run, Running, Stream, Tools, Usage},
+        world::FileSystem,
+    },
     key::Key,
     provider::{Body, UpdateError, empty, full},
-    providers::git::{Port, Process, Run, Running, Stream, Tools, Usage},
-    world::FileSystem,
 };
 use http::{Request, Response, StatusCode, header};
 use tokio::{

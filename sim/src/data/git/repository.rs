@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use datad_gossip::world::{FileSystem, OpenAs};
+use datad_gossip::internal::world::{FileSystem, OpenAs};
 use sha1::{Digest, Sha1};
 
 /// The directory of branches.

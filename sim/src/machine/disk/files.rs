@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use datad_gossip::world::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
+use datad_gossip::internal::world::{About, FileSystem, Listed, OpenAs, OpenFile, Space, Work};
 use futures::future::BoxFuture;
 
 use super::{

@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use datad_gossip::world::{self, FileSystem, OpenAs};
+use datad_gossip::internal::world::{self, FileSystem, OpenAs};
 use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 

@@ -3,7 +3,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use datad_gossip::{config::OriginLimit, limits::Limits};
+use datad_gossip::{config::OriginLimit, internal::limits::Limits};
 use rand::{
     RngExt,
     rngs::StdRng,

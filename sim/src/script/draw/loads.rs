@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use datad_gossip::limits::Limits;
+use datad_gossip::internal::limits::Limits;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::{

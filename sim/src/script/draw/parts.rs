@@ -4,7 +4,7 @@ use std::{ops::Range, time::Duration};
 
 use datad_gossip::{
     config::{NodeConfig, Profile, RefreshPolicy},
-    limits::Limits,
+    internal::limits::Limits,
 };
 use rand::{Rng, RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use rand_distr::{Distribution, Zipf};

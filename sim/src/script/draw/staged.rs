@@ -6,7 +6,7 @@ use std::{ops::Range, time::Duration};
 
 use datad_gossip::{
     config::{OriginLimit, RefreshPolicy},
-    limits::Limits,
+    internal::limits::Limits,
 };
 use rand::{
     RngExt,

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use datad_gossip::{config::NodeConfig, limits::Limits};
+use datad_gossip::{config::NodeConfig, internal::limits::Limits};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{

@@ -7,7 +7,7 @@ use super::{
     statements::{Access, Request, Statement, WITHOUT_WAIT},
     values::{Parameters, bigint, malformed, number},
 };
-use crate::core::services::{change::MessageId, message_tables::Attempt};
+use crate::core::app::{change::MessageId, message_tables::Attempt};
 
 /// Returns the calls whose rows are locked. It need not wait for the disk, because it only has to outlast its client.
 const REWRITE: Statement = Statement {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     app::durable_actors::store::StateId,
-    core::services::change::{Change, NewMessage, StateChange},
+    core::app::change::{Change, NewMessage, StateChange},
 };
 
 /// `IS TRUE` keeps the planner from turning `IN` into a join, for which it would expect few rows. A semicolon follows the colon in ASCII.

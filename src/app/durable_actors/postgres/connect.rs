@@ -24,7 +24,7 @@ use super::{
     statements::STATEMENT_TIMEOUT,
     tls::TlsConnector,
 };
-use crate::app::services::describe;
+use crate::app::common::describe;
 
 /// For one host, with TLS and authentication. Shorter than the default timeout of a save, so that one without a connection is known
 /// not to be applied.

@@ -5,7 +5,7 @@ use deadpool_postgres::tokio_postgres::{
     error::{Severity, SqlState},
 };
 
-use crate::app::services::describe;
+use crate::app::common::describe;
 
 pub(super) const ROW_SECURITY_ADVICE: &str = "give the role BYPASSRLS, or disable row level security for the table";
 

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     app::durable_actors::store::StateId,
-    core::services::{
+    core::app::{
         change::QueueId,
         message_tables::{QueueHead, StoredMessage},
     },

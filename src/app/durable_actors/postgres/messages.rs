@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
-    core::services::{
+    core::app::{
         change::{Change, MessageId, QueueId},
         message_tables::{Attempt, DueQueue, QueueHead, StoredMessage},
     },

@@ -30,7 +30,7 @@ use super::{
     statements::Statement,
     values::Parameters,
 };
-use crate::app::services::describe;
+use crate::app::common::describe;
 
 /// A busy store never pays for a ping, and a quiet one pays one round trip.
 const IDLE_BEFORE_PING: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use deadpool_postgres::tokio_postgres::Config;
 use percent_encoding::percent_decode_str;
 
 use super::libpq;
-use crate::app::services::describe;
+use crate::app::common::describe;
 
 const DEFAULT_PORT: u16 = 5432;
 

@@ -7,7 +7,7 @@ use rusqlite::{Connection, OptionalExtension, Row, Transaction};
 use super::{SqliteStore, write_state};
 use crate::{
     app::durable_actors::store::{Committed, MessageStore, MessageSupport, SaveError, StateId},
-    core::services::{
+    core::app::{
         change::{Change, MessageId, QueueId, StateChange},
         message_tables::{Attempt, DueQueue, QueueHead, StoredMessage},
     },

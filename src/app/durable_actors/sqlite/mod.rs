@@ -20,7 +20,7 @@ use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, Transactio
 use tokio::sync::{mpsc, oneshot};
 
 use super::store::{MessageStore, SaveError, StateId, Store, Stored};
-use crate::{core::services::change::StateChange, provider::BoxError};
+use crate::{core::app::change::StateChange, provider::BoxError};
 
 /// Marks the file as ours. It is "dtad" in ASCII.
 const APPLICATION_ID: i32 = 0x6474_6164;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::messages::{PollReply, PollState};
 use crate::{
     app::{
+        common::calls::{self, Address, WhenFull},
         durable_actors::record::OldState,
         key_actors::{Protocol, group},
-        services::calls::{self, Address, WhenFull},
     },
     client::Client,
-    core::services::watches::{ACTORS_MAX, Answer, POLLS_MAX, Question},
+    core::app::watches::{ACTORS_MAX, Answer, POLLS_MAX, Question},
     key::{Key, NodeName},
 };
 

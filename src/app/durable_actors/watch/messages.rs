@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    app::services::calls::Call,
-    core::services::watches::{Answer, Question},
+    app::common::calls::Call,
+    core::app::watches::{Answer, Question},
     net::wire::multiplex::ServiceCall,
 };
 
@@ -26,7 +26,7 @@ impl Call for PollState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::services::calls::encode;
+    use crate::app::common::calls::encode;
 
     #[test]
     fn the_wire_form_is_pinned() {

@@ -9,7 +9,7 @@
 //! | `stream`, `error` | the public API |
 //! | `subscription` | what a node's streams share, and when they get an item or an error |
 //! | `ask`, `messages` | one poll: parked at the host, or answered at once |
-//! | `serve`, `table` | the host's side, around [`Watches`](crate::core::services::watches::Watches) |
+//! | `serve`, `table` | the host's side, around [`Watches`](crate::core::app::watches::Watches) |
 
 mod ask;
 mod error;

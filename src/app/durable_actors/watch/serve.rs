@@ -10,7 +10,7 @@ use crate::{
         host::{Host, Stage},
         store::{Committed, SaveError, StateId},
     },
-    core::services::{
+    core::app::{
         change::Change,
         watches::{Answer, Found, PollId, Question, Trust, WatchRead},
     },

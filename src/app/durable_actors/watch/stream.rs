@@ -22,15 +22,14 @@ use super::{
 };
 use crate::{
     app::{
+        common::{Retry, deadlock},
         durable_actors::{
             definition::{Durable, protocol},
             handle::DurableHandle,
             id_check::{IdCheck, IdError},
             record::OldState,
         },
-        encoding::digest::is_equivalent,
         key_actors::Protocol,
-        services::{Retry, deadlock},
     },
     client::Client,
     key::Key,
@@ -53,7 +52,7 @@ pub struct Watch<D> {
 impl<D: Durable + Sync> DurableHandle<D> {
     /// Returns a stream of the actor's saved states. Its first item reflects every call that has returned by now. It starts no actor.
     pub fn watch(&self) -> Watch<D> {
-        let codec = StateCodec { type_id: TypeId::of::<D>(), decode: decode::<D>, is_same: is_same::<D> };
+        let codec = StateCodec { type_id: TypeId::of::<D>(), decode: decode::<D> };
         Watch {
             items: subscribe(&self.client, protocol::<D>(), &self.key, self.id_check.clone(), codec),
             handle: self.clone(),
@@ -166,8 +165,4 @@ fn decode<D: Durable + Sync>(saved: Option<OldState>) -> anyhow::Result<AnyState
         }
     };
     Ok(Arc::new(state))
-}
-
-fn is_same<D: Durable>(first: &AnyState, second: &AnyState) -> bool {
-    first.downcast_ref::<D>().zip(second.downcast_ref()).is_some_and(|(first, second)| is_equivalent(first, second))
 }

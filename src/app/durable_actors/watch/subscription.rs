@@ -24,10 +24,10 @@ use super::{
 };
 use crate::{
     app::{
+        common::{Retry, isolated},
         durable_actors::record::OldState,
-        services::{Retry, isolated},
     },
-    core::services::watches::{ANSWER_INTERVAL, CHECK_INTERVAL, Question},
+    core::app::watches::{ANSWER_INTERVAL, CHECK_INTERVAL, Question},
 };
 
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -46,7 +46,6 @@ pub(super) type Item = Result<AnyState, WatchError>;
 pub(super) struct StateCodec {
     pub(super) type_id: TypeId,
     pub(super) decode: fn(Option<OldState>) -> anyhow::Result<AnyState>,
-    pub(super) is_same: fn(&AnyState, &AnyState) -> bool,
 }
 
 /// What a subscription's streams get next.
@@ -285,14 +284,8 @@ impl Poller {
             target.protocol.name_actor(&target.key, &mut reason);
             WatchError::Undecodable(reason)
         });
-        let is_same = match (&self.state, &item) {
-            (Some((last_saved, Ok(last))), Ok(state)) => {
-                std::mem::discriminant(last_saved) != std::mem::discriminant(&saved) && (codec.is_same)(last, state)
-            }
-            _ => false,
-        };
         self.state = Some((saved, item));
-        !is_same
+        true
     }
 }
 

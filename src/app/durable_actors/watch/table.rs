@@ -8,7 +8,7 @@ use std::sync::{
 use tokio::sync::{Notify, oneshot};
 
 use crate::{
-    core::services::watches::{Answer, Answers, Watches},
+    core::app::watches::{Answer, Answers, Watches},
     key::Key,
 };
 

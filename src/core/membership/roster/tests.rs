@@ -601,7 +601,7 @@ fn a_member_that_was_removed_meanwhile_is_not_reported_and_only_a_witness_can_te
 
 #[test]
 fn the_ring_that_release_0_4_saved_is_restored() {
-    use crate::core::membership::{Capability, SavedRoster};
+    use crate::core::membership::SavedRoster;
     let ring = || {
         serde_json::from_str(r#"[{"name":"a","weight":100,"zone":null},{"name":"b","weight":50,"zone":"z"}]"#).unwrap()
     };

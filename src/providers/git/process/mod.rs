@@ -7,6 +7,6 @@ mod ps;
 pub(super) mod ssh;
 pub(super) mod stderr;
 pub(super) mod system;
-pub(super) mod tools;
+pub(crate) mod tools;
 mod usage;
 pub(super) mod version;

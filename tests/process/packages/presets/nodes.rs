@@ -9,6 +9,7 @@ use datad_gossip::{
     Client,
     config::{NodeConfig, Profile},
     gateway::{Gateway, GatewayService},
+    internal::world::{Disk, Machine, Socket, World},
     provider::{Body, StalePolicy, UpdateError, body},
     providers::{
         FilesConfig, Transport,
@@ -16,7 +17,6 @@ use datad_gossip::{
         mirror::{CacheRule, IndexFallback, Mirror, MirrorConfig},
     },
     testing,
-    world::{Disk, Machine, Socket, World},
 };
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};

@@ -13,11 +13,11 @@ use super::{
 };
 use crate::{
     app::{
-        key_actors::{Outcome, Withdraw, only},
-        services::{
+        common::{
             Home, Service,
             calls::{Link, linked, serve},
         },
+        key_actors::{Outcome, Withdraw, only},
     },
     config::ConfigError,
     core::membership::ServiceId,

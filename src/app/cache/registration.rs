@@ -10,7 +10,7 @@ use super::{
     settings::{Loaders, Settings},
 };
 use crate::{
-    app::services::{
+    app::common::{
         Home, Service,
         calls::{Link, serve},
     },

@@ -18,15 +18,15 @@ use super::{
     policy::Policy,
 };
 use crate::{
-    app::services::{
+    app::common::{
         Home, Service,
         calls::{Link, linked, serve},
         meter::MeteredCall,
         spans,
     },
     core::{
+        app::handoff::{MeetingRule, Place, Verdict, Vote},
         membership::ServiceId,
-        services::handoff::{MeetingRule, Place, Verdict, Vote},
     },
     key::Key,
     provider::{BoxError, Handlers},

@@ -173,7 +173,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::core::services::{
+    use crate::core::app::{
         change::{Change, MessageId, NewMessage},
         message_tables::MessageTables,
     };

@@ -1,9 +1,9 @@
 use super::*;
+use crate::core::app::Invalidated;
 use crate::core::membership::{
     MemberState::{Dead, Joining, Left, Serving},
     ServiceId, View,
 };
-use crate::core::services::Invalidated;
 
 const ROUND: Duration = Duration::from_millis(200);
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::core::services::change::StateChange;
+use crate::core::app::change::StateChange;
 
 /// More than a hot actor saves between two polls of one node.
 const VERSIONS_MAX: usize = 256;

@@ -278,7 +278,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::app::encoding::format::decode;
+    use crate::encoding::format::decode;
 
     #[test]
     fn null_entries_are_removed_in_both_formats() {

@@ -14,11 +14,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    app::encoding::id_shape::IdShape,
     core::{
+        app::{Group, report::AppReport},
         membership::{Absences, Capability, ServiceId, Services, StoreReport},
-        services::{Group, report::AppReport},
     },
+    encoding::id_shape::IdShape,
     key::Key,
 };
 

@@ -378,7 +378,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::app::encoding::value;
+    use crate::encoding::value;
 
     #[derive(Clone, Serialize, Deserialize)]
     struct User {

@@ -194,7 +194,7 @@ impl<C> Commits<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::services::change::StateChange;
+    use crate::core::app::change::StateChange;
 
     fn delete() -> Option<Change> {
         Some(Change::of_state(StateChange::Delete))

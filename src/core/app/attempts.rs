@@ -148,11 +148,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::core::app::change::MessageId;
     use crate::core::membership::{
         MemberState::{self, Dead, Serving},
         ServiceId, View,
     };
-    use crate::core::services::change::MessageId;
 
     const SECOND: Duration = Duration::from_secs(1);
 

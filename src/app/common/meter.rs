@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    core::services::{
+    core::app::{
         report::ActorReport,
         statistics::{ActorLoad, ActorStatistics},
     },

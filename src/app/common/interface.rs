@@ -9,8 +9,8 @@ use super::deadlock;
 use crate::{
     config::ConfigError,
     core::{
+        app::Group,
         membership::{Absence, ServiceId},
-        services::Group,
     },
     provider::Handlers,
     runtime::Shared,

@@ -15,11 +15,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::retry::Retry;
 use crate::{
-    app::encoding::value,
+    encoding::value,
     key::{Key, NodeName},
     net::wire::multiplex::ServiceCall,
     provider::{BoxError, CLIENT, Handlers, ToHandler, full},
-    request::{Undelivered, deliver_to, service},
+    request::{Undelivered, deliver_to, direct_call},
     route_error::AttemptError,
     runtime::Shared,
     util::{body::buffer_prefix, header::header_value},
@@ -104,7 +104,7 @@ pub(crate) async fn send_directly<C: Call>(
     timeout: Duration,
 ) -> Option<Result<C::Reply, BoxError>> {
     let call = ServiceCall { path: path::<C>(to.service, to.version), key: key.clone(), body: encode(call) };
-    let mut replies = service::start(shared, to.node, call).await?;
+    let mut replies = direct_call::start(shared, to.node, call).await?;
     let reply = async {
         let reply = tokio::time::timeout(timeout, replies.next()).await.map_err(|_| AttemptError::Timeout)?;
         decode_reply::<C>(&reply.ok_or("the reply is empty")??)
@@ -126,7 +126,7 @@ fn exchange<'a>(
 ) -> BoxFuture<'a, Result<Bytes, BoxError>> {
     Box::pin(async move {
         let reply = async {
-            match service::start(shared, node, call.clone()).await {
+            match direct_call::start(shared, node, call.clone()).await {
                 Some(mut replies) => Ok(replies.next().await.ok_or("the reply is empty")??),
                 None => Box::pin(send_as_message(shared, node, call, method, when_full)).await,
             }

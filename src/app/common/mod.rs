@@ -1,9 +1,9 @@
 //! What key actors and caches have in common. Both are *services*: a member announces them, and the members with the
-//! same service form a [group](crate::core::services::Group).
+//! same service form a [group](crate::core::app::Group).
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `service` | how a node starts one |
+//! | `interface` | how a node starts one |
 //! | `isolated` | errors and panics of application code |
 //! | `calls` | typed calls between the participants, on the request path |
 //! | `deadlock` | finds actors and loaders that wait for each other |
@@ -15,16 +15,16 @@
 
 pub(crate) mod calls;
 pub(crate) mod deadlock;
+mod interface;
 mod isolated;
 pub(crate) mod meter;
 mod retry;
-mod service;
 pub(crate) mod spans;
 
 #[cfg(feature = "postgres")]
 pub(crate) use self::isolated::describe;
 pub(crate) use self::{
+    interface::{CurrentGroup, Home, Service, StoreSettings},
     isolated::{is_panic, isolated},
     retry::Retry,
-    service::{CurrentGroup, Home, Service, StoreSettings},
 };

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
-use crate::core::services::{
+use crate::core::app::{
     change::{MessageId, NewMessage, NewOutcome, QueueId, StateChange},
     message_tables::MessageTables,
 };
