@@ -60,6 +60,11 @@ pub(crate) fn is_equivalent<T: serde::Serialize>(first: &T, second: &T) -> bool 
     content(first) == content(second)
 }
 
+/// Hashes the content of a value without the order within its texts, which may be that of a hash table.
+pub(super) fn without_text_order(value: &dyn Walkable) -> u64 {
+    Digest::with(Hasher { sorts_texts: true, ..Hasher::default() }, value).content
+}
+
 /// Returns whether a collection is a list whose order is data.
 fn is_sequence(shape: Shape, slot: Slot) -> bool {
     let Shape::List(collection) = shape else { return false };
@@ -78,6 +83,7 @@ struct Hasher {
     frames: Vec<Frame>,
     /// Whether the order of a list counts as content.
     orders_lists: bool,
+    sorts_texts: bool,
     is_human_readable: bool,
     depends_on_format: Cell<bool>,
 }
@@ -86,6 +92,8 @@ struct Hasher {
 struct Frame {
     slot: Slot,
     is_key: bool,
+    is_flattened: bool,
+    is_none: bool,
     is_in_some: bool,
     /// Whether it is the content of a `Some` or a newtype, which leave no trace in an encoding.
     is_wrapped: bool,
@@ -163,13 +171,20 @@ impl Hasher {
         }
     }
 
+    fn add_none(&mut self) {
+        self.add_null(Null::Other, "none");
+        if let Some(frame) = self.frames.last_mut() {
+            frame.is_none = true;
+        }
+    }
+
     /// Ends the current part, and returns the hash of its content.
     fn close(&mut self) -> u64 {
         let Some(frame) = self.frames.pop() else { return 0 };
         let entries = if frame.is_order_content { frame.sequence } else { frame.sum };
         let hash = if frame.order.is_some() { mix(frame.hash, entries) } else { frame.hash };
         if frame.is_in_some && frame.null == Some(Null::OfJson) && !self.orders_lists {
-            self.add_null(Null::Other, "none");
+            self.add_none();
             return hash;
         }
         let digest = &mut self.digest;
@@ -182,6 +197,8 @@ impl Hasher {
         match self.frames.last_mut() {
             None => digest.content = mix(digest.content, hash),
             Some(parent) if frame.is_key => parent.key = hash,
+            // Serde does not report the skipped fields of a struct with flattened ones.
+            Some(parent) if parent.is_flattened && frame.is_none && !self.orders_lists => {}
             Some(parent) if parent.order.is_some() => parent.add_entry(hash),
             Some(parent) => {
                 parent.hash = mix(parent.hash, hash);
@@ -233,13 +250,14 @@ impl Observer for Hasher {
         }
         if let Some(frame) = self.frames.last_mut() {
             frame.order = Some(Order::of(shape, frame.slot));
+            frame.is_flattened = matches!(shape, Shape::Flattened);
             frame.is_order_content = self.orders_lists && is_sequence(shape, frame.slot);
         }
     }
 
     fn scalar(&mut self, scalar: Scalar<'_>) {
         match scalar {
-            Scalar::None => self.add_null(Null::Other, "none"),
+            Scalar::None => self.add_none(),
             Scalar::Unit(name) => {
                 let is_json = self.frames.last().is_some_and(|frame| frame.slot.type_name.contains(JSON_TYPE));
                 self.add_null(if is_json { Null::OfJson } else { Null::Other }, ("unit", name));
@@ -250,8 +268,19 @@ impl Observer for Hasher {
                 let canonical = if value.is_nan() { f64::NAN } else { value };
                 self.add(("float", size_bytes, canonical.to_bits()));
             }
+            Scalar::Text(text) | Scalar::Formatted(text) if self.sorts_texts => {
+                let mut bytes = text.as_bytes().to_vec();
+                bytes.sort_unstable();
+                self.add(("text", bytes));
+            }
             Scalar::Text(text) | Scalar::Formatted(text) => self.add(("text", text)),
             Scalar::Bytes(bytes) => self.add(("bytes", bytes)),
+        }
+    }
+
+    fn skipped(&mut self, name: &'static str) {
+        if !self.orders_lists {
+            add_as_none(self, name);
         }
     }
 
@@ -259,6 +288,13 @@ impl Observer for Hasher {
         self.depends_on_format.set(true);
         self.is_human_readable
     }
+}
+
+/// Reports a skipped field as `None`. The copy of `Some(serde_json::Value::Null)` may be skipped.
+fn add_as_none(observer: &mut impl Observer, name: &'static str) {
+    observer.enter(Part::Field(name), Slot::default());
+    observer.scalar(Scalar::None);
+    observer.leave();
 }
 
 /// A field, an element or another part of a value.
@@ -323,6 +359,10 @@ impl Observer for Tracer {
 
     fn scalar(&mut self, scalar: Scalar<'_>) {
         self.hasher.scalar(scalar);
+    }
+
+    fn skipped(&mut self, name: &'static str) {
+        add_as_none(self, name);
     }
 
     fn is_human_readable(&self) -> bool {

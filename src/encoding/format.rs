@@ -5,8 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::maps;
-
 /// The size limit of an encoded value. Nodes buffer it whole.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
 
@@ -20,6 +18,8 @@ pub(super) const USUAL_JSON_DEPTH_MAX: u16 = 127;
 pub(super) const DECODED_DEPTH_MAX: usize = ENVELOPED_DEPTH_MAX as usize + 8;
 /// Without optimization, a decoder takes several KiB for each level, and a thread of tokio has 2 MiB.
 const LARGE_STACK_BYTES: usize = 64 << 20;
+/// Ends a list or a map of unknown length. A type need not read it.
+const CBOR_BREAK: u8 = 0xff;
 
 /// The format of an encoded value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,9 +56,19 @@ impl Format {
 
     fn decode_on<T: DeserializeOwned>(self, stack: Stack, body: &[u8]) -> Result<T, String> {
         without_panic(|| match (self, stack) {
-            (Self::Cbor, Stack::Usual) => ciborium::from_reader(body).map_err(|error| error.to_string()),
-            (Self::Cbor, Stack::Large) => ciborium::de::from_reader_with_recursion_limit(body, DECODED_DEPTH_MAX)
-                .map_err(|error| error.to_string()),
+            (Self::Cbor, _) => {
+                let mut rest = body;
+                let value = match stack {
+                    Stack::Usual => ciborium::from_reader(&mut rest),
+                    Stack::Large => ciborium::de::from_reader_with_recursion_limit(&mut rest, DECODED_DEPTH_MAX),
+                };
+                let value = value.map_err(describe_cbor_error)?;
+                // The decoder takes the surplus elements of a tuple for the next values, so others are left over.
+                if rest.iter().any(|byte| *byte != CBOR_BREAK) {
+                    return Err("a tuple or an array has more elements than its type".to_owned());
+                }
+                Ok(value)
+            }
             (Self::Json, _) => {
                 let mut decoder = serde_json::Deserializer::from_slice(body);
                 if stack == Stack::Large {
@@ -76,7 +86,7 @@ impl Format {
         match self {
             Self::Cbor => error == "RecursionLimitExceeded",
             // serde_json has no other limit than its default.
-            Self::Json => error.starts_with("recursion limit exceeded") && maps::is_json_within_depth(body),
+            Self::Json => error.starts_with("recursion limit exceeded") && json_depth(body) <= DECODED_DEPTH_MAX,
         }
     }
 }
@@ -85,6 +95,32 @@ impl Format {
 enum Stack {
     Usual,
     Large,
+}
+
+/// Returns how many arrays and objects of `json` lie within each other.
+fn json_depth(json: &[u8]) -> usize {
+    let mut bytes = json.iter();
+    let mut is_in_text = false;
+    let mut depth: usize = 0;
+    let mut deepest = 0;
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_text = !is_in_text,
+            b'\\' => drop(bytes.next()),
+            b'[' | b'{' if !is_in_text => depth += 1,
+            b']' | b'}' if !is_in_text => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        deepest = deepest.max(depth);
+    }
+    deepest
+}
+
+fn describe_cbor_error(error: ciborium::de::Error<std::io::Error>) -> String {
+    match error {
+        ciborium::de::Error::Semantic(_, message) => message,
+        other => other.to_string(),
+    }
 }
 
 fn on_large_stack(work: &mut (dyn FnMut() + Send)) -> Result<(), String> {

@@ -49,12 +49,6 @@ pub(super) fn sorted(encoded: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// Returns whether JSON, without the byte that names its format, is nested no deeper than the decoders may read.
-pub(super) fn is_json_within_depth(json: &[u8]) -> bool {
-    let encoded = [&[Format::Json as u8], json.trim_ascii_end()].concat();
-    scan(&encoded, &mut |_, _| {}).is_some()
-}
-
 /// Returns the entries whose value is null, in their order.
 pub(super) fn null_entries(encoded: &[u8]) -> Option<Vec<MapEntry>> {
     let null: &[u8] = if Format::of(encoded)? == Format::Json { b"null" } else { &[CBOR_NULL] };

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    digest::{self, Digest},
+    digest::{self, Digest, PartDigest},
     format::{self, DEPTH_MAX, ENVELOPED_DEPTH_MAX, Format},
     walk::Walkable,
 };
 
-/// So many copies must have the same order before it counts as changed. A list that is filled from a hash table has a random one.
+/// So many copies must have the same order before it counts as changed. A list or a text that is filled from a hash table has a random one.
 const ORDER_TRIALS: usize = 24;
 
 trait Encodable: Walkable {
@@ -137,18 +137,25 @@ impl<'a> Original<'a> {
     /// Decodes `body`, and compares the copy with this value.
     pub(super) fn check(&self, format: Format, body: &[u8]) -> Result<Fidelity, String> {
         let copy = self.decoder.digest(format, body)?;
-        if copy.content != self.digest.content {
-            return Ok(Fidelity::Changed);
-        }
-        if copy.promised_order == self.digest.promised_order {
+        if copy.content == self.digest.content && copy.promised_order == self.digest.promised_order {
             return Ok(Fidelity::Same);
         }
+        if copy.content != self.digest.content && !self.differs_only_in_text_order(format, body) {
+            return Ok(Fidelity::Changed);
+        }
         for _ in 1..ORDER_TRIALS {
-            if self.decoder.digest(format, body)?.promised_order != copy.promised_order {
+            let again = self.decoder.digest(format, body)?;
+            if (again.content, again.promised_order) != (copy.content, copy.promised_order) {
                 return Ok(Fidelity::Same);
             }
         }
         Ok(Fidelity::Changed)
+    }
+
+    fn differs_only_in_text_order(&self, format: Format, body: &[u8]) -> bool {
+        let mut copy = None;
+        let _ = self.decoder.0(format, body, &mut |value| copy = Some(digest::without_text_order(value)));
+        copy == Some(digest::without_text_order(self.value))
     }
 
     /// Names the part of this value that `body` does not keep, and the likely cause.
@@ -156,17 +163,82 @@ impl<'a> Original<'a> {
         let mut copy = Vec::new();
         let _ = self.decoder.0(format, body, &mut |value| copy = digest::parts(value));
         let whole = self.type_name.unwrap_or("it");
+        let named = |part: PartDigest| match part.type_name.trim_start_matches('&') {
+            // A skipped field has no type, and one with `serialize_with` a generated one.
+            type_name if type_name.is_empty() || type_name.contains("__SerializeWith") => format!("`{}`", part.name),
+            type_name => format!("`{}` ({type_name})", part.name),
+        };
         let subject = match (digest::changed_part(&digest::parts(self.value), &copy), self.type_name) {
             (None, _) => whole.to_owned(),
             (Some(part), _) if part.name.is_empty() => part.type_name.trim_start_matches('&').to_owned(),
-            (Some(part), None) => format!("`{}` ({})", part.name, part.type_name.trim_start_matches('&')),
-            (Some(part), Some(_)) => format!("`{}` ({}) of {whole}", part.name, part.type_name.trim_start_matches('&')),
+            (Some(part), None) => named(part),
+            (Some(part), Some(_)) => format!("{} of {whole}", named(part)),
         };
         let cause = if self.digest.has_null_in_some {
             "`Some(None)` and `Some(())` become `None`, so use an enum for those"
         } else {
-            "look for an untagged variant that an earlier one matches, a flattened option, or a field that is only serialized"
+            "look for an untagged variant that an earlier one matches, a flattened option, or a field that is not decoded as it is serialized"
         };
         format!("{subject} would be decoded as another value; {cause}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+    use serde_json::Value;
+
+    use super::*;
+    use crate::encoding::{message, value};
+
+    fn is_carried<T: Serialize + DeserializeOwned + Send>(value: &T) -> bool {
+        value::encode(value).is_ok() && message::encode(value, usize::MAX).is_ok()
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Optional {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        extra: Option<Value>,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Flattened {
+        #[serde(flatten)]
+        inner: Optional,
+    }
+
+    #[test]
+    fn a_json_null_is_no_error_in_a_field_that_none_would_skip() {
+        assert!(is_carried(&Optional { extra: Some(Value::Null) }));
+        assert!(is_carried(&Flattened { inner: Optional { extra: Some(Value::Null) } }));
+    }
+
+    struct Scopes(HashSet<String>);
+
+    impl Serialize for Scopes {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.serialize_str(&Vec::from_iter(self.0.iter().map(String::as_str)).join(" "))
+        }
+    }
+
+    impl<'de> Deserialize<'de> for Scopes {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            Ok(Self(String::deserialize(from)?.split(' ').map(Into::into).collect()))
+        }
+    }
+
+    #[test]
+    fn a_text_may_have_the_order_of_a_hash_table() {
+        let scopes = || Scopes((0..8).map(|number| format!("scope{number}")).collect());
+        assert!(is_carried(&scopes()));
+        assert!(!is_carried(&(scopes(), Some(None::<u8>))));
+    }
+
+    #[test]
+    fn the_surplus_element_of_a_tuple_is_not_read_as_the_next_value() {
+        let encoded = value::encode(&((1, 2, 3), 99)).unwrap();
+        assert!(value::decode_changed::<((u8, u8), u8)>(&encoded).is_err());
     }
 }

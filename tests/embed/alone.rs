@@ -23,8 +23,10 @@ async fn a_node_with_a_wrong_key_neither_invalidates_nor_starts_an_actor() {
     let node = node.configure(|config| config.request_timeout = Duration::from_secs(2));
     let node = node.in_memory::<Seat>().cache(&cache).start().await.unwrap();
     let seat = Seat::at(&node.client(), &());
+    cache.get(&1).await.unwrap();
     let (invalidated, sold) = tokio::join!(cache.invalidate(&1), seat.sell());
     assert!(invalidated.unwrap_err().to_string().contains("check the seeds and the cluster key"));
     assert!(matches!(&sold, Err(CallError::NotApplied(text)) if text.contains("cluster key")), "{sold:?}");
+    assert_eq!(cache.usage().entries, 0);
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some(&1));
 }

@@ -71,6 +71,7 @@ impl Local {
             let result = if is_in_doubt {
                 Err("this node to reach its cluster again after a stall".to_owned())
             } else if let Some(reason) = self.shared().lifecycle.why_alone(&group.view) {
+                self.store.remove(&Invalidated::Keys(ids.to_vec()));
                 Err(format!("another member, because {reason}"))
             } else {
                 self.run_rounds(&group, ids, nonce).await

@@ -53,6 +53,7 @@ impl OldState {
     ///
     /// Each pair has the path of a field and its new name. `"lines.note"` is a field of `lines` or of its elements, and
     /// `"lines.*.note"` one of the values of a map. A state without the field stays as it is, so one list serves all earlier versions.
+    /// Pairs apply in order, so a path has the names that earlier ones have given.
     ///
     /// # Errors
     /// It is no `T` then, or has a field that `T` would drop, and that is not `None`.

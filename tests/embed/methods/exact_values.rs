@@ -199,7 +199,10 @@ async fn an_actor_in_memory_refuses_an_argument_that_its_host_lacks() {
 
 #[tokio::test]
 async fn a_state_in_memory_moves_and_what_it_loses_is_reported() {
-    for (coupon, is_refunded, losses) in [(None, false, 0), (Some("SALE".into()), false, 1), (None, true, 1)] {
+    // The former host sees what the encoding changes, and the next one the fields that it cannot keep.
+    for (coupon, is_refunded, losses) in
+        [(None, false, [0, 0]), (Some("SALE".into()), false, [0, 1]), (None, true, [1, 1])]
+    {
         let setup = |number, node: datad_gossip::NodeBuilder| match number {
             0 => node.in_memory::<old::Cart>(),
             _ => node.in_memory::<Cart>(),
@@ -212,7 +215,7 @@ async fn a_state_in_memory_moves_and_what_it_loses_is_reported() {
         let client = cluster.client(1);
         eventually("it has moved", || async { Cart::at(&client, &1).read().await.is_ok() }).await;
         assert_eq!(Cart::at(&client, &1).read().await, Ok((Some("ring".into()), thread(130))));
-        assert_eq!(former.actor_state_losses() + client.actor_state_losses(), losses);
+        assert_eq!([former.actor_state_losses(), client.actor_state_losses()], losses);
     }
 }
 
