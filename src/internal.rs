@@ -7,7 +7,7 @@ pub use crate::{
 };
 
 pub mod api {
-    pub use crate::api::{Mirror, documents::*};
+    pub use crate::api::{Mirror, types::*};
 }
 
 pub mod limits {

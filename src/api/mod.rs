@@ -3,7 +3,6 @@
 mod actors;
 mod app;
 mod client_settings;
-pub(crate) mod documents;
 mod keys;
 mod members;
 mod mirrors;
@@ -15,16 +14,17 @@ mod space;
 mod status;
 #[cfg(test)]
 mod tests;
+pub(crate) mod types;
 mod usage;
 
 use std::borrow::Cow;
 
 #[cfg(feature = "gateway")]
 pub(crate) use self::actors::parse_cursor;
-pub(crate) use self::documents::*;
 #[cfg(any(feature = "metrics", test))]
 pub(crate) use self::members::state_name;
 pub use self::mirrors::Mirror;
+pub(crate) use self::types::*;
 
 /// Text that is usually known at compile time.
 pub type Text = Cow<'static, str>;

@@ -143,10 +143,15 @@ async fn request_deny_rules(node: &Connection) -> anyhow::Result<Response> {
     node.send(node.request(Method::GET, "-/deny", &[])).await
 }
 
-/// Returns the cluster's own rules. An imported copy of an inherited rule would outlast it.
+/// Returns whether a rule is the cluster's own. An imported copy of an inherited one would outlast it. 0.7.0 lists and exports those
+/// by the keys of their records.
+fn is_own(rule: &DenyRule) -> bool {
+    !rule.inherited && !rule.pattern.as_str().starts_with("%upstream/")
+}
+
 async fn deny_rules(node: &Connection, response: Response) -> anyhow::Result<Vec<DenyRule>> {
     let rules: Vec<DenyRule> = typed(node.json(response).await?)?;
-    Ok(rules.into_iter().filter(|rule| !rule.inherited).collect())
+    Ok(rules.into_iter().filter(is_own).collect())
 }
 
 async fn import_rules(node: &Connection, rules: &[DenyRule]) -> anyhow::Result<()> {
@@ -173,8 +178,9 @@ async fn import_rules(node: &Connection, rules: &[DenyRule]) -> anyhow::Result<(
 
 fn read(file: &Path) -> anyhow::Result<Intents> {
     let text = input::read(file)?;
-    let intents: Intents =
+    let mut intents: Intents =
         serde_json::from_str(&text).with_context(|| format!("{} is not a valid `export` file", file.display()))?;
+    intents.denied.retain(is_own);
     match intents.pins.iter().find(|pin| !(1..=REPLICAS_MAX).contains(&pin.replicas)) {
         Some(pin) => anyhow::bail!("{} has {} replicas; expected 1 to {REPLICAS_MAX}", pin.key, pin.replicas),
         None => Ok(intents),

@@ -151,7 +151,7 @@ const LOCK: &str = include_str!("../../Cargo.lock");
 /// The source of valid module names in filters.
 const LIBRARY: &str = include_str!("../lib.rs");
 /// Log targets that are not modules of the library.
-const OTHER_PARTS: [&str; 2] = ["access", "cli"];
+const OTHER_PARTS: [&str; 4] = ["access", "audit", "cli", "traces"];
 
 /// Lists the log targets directly below `datad_gossip`.
 fn parts() -> impl Iterator<Item = &'static str> {
@@ -221,13 +221,12 @@ mod tests {
         {
             assert_eq!(check(good), Ok(()), "{good}");
         }
-        for own in
-            ["datad_gossip::actors::registry=debug", "datad_gossip::access=debug", "info,datad_gossip::net=trace"]
+        for own in ["datad_gossip::actors::registry=debug", "datad_gossip::audit=debug", "info,datad_gossip::net=trace"]
         {
             assert_eq!(check(own), Ok(()), "{own}");
         }
         for wrong in
-            ["inof=debug", "info,datad_gosip::net=debug", "datad::net=debug", "datad_gossip::internal::registry=debug"]
+            ["inof=debug", "info,datad_gosip::net=debug", "datad::net=debug", "datad_gossip::actor::registry=debug"]
         {
             let message = check(wrong).unwrap_err();
             assert!(message.contains("unknown module"), "{wrong}: {message}");

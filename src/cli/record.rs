@@ -17,7 +17,7 @@ use datad_gossip::{
     Event,
     internal::{
         api::{Answered, Member, Recorded},
-        counted,
+        counted, saved_config,
         syntax::parse_duration,
     },
     key::{Key, NodeName},
@@ -115,7 +115,7 @@ impl Recording {
     async fn begin(endpoint: &Endpoint, path: &PathBuf) -> anyhow::Result<Self> {
         let mut messages = stream::messages(endpoint.stream("requests", &[]).await?);
         let settings = messages.next().await.context("the node did not send its settings")?;
-        let settings = serde_json::from_str(&settings.data)
+        let settings = saved_config(&mut serde_json::Deserializer::from_str(&settings.data))
             .context("cannot parse the node's settings; it may run a newer version")?;
         let keepers = members(endpoint).await?.into_iter().filter(|member| is_alive(member) && !member.observer);
         let numbers = known_keys(endpoint).await?;

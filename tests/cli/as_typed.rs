@@ -36,7 +36,7 @@ fn from_windows(content: &str) -> [NamedTempFile; 2] {
 #[test]
 fn flags_variables_and_the_file_accept_the_same_forms() {
     let cases = [
-        ("seeds", "a:1, b:1 c:1,", "['a:1', 'b:1', 'c:1']"),
+        ("seed", "a:1, b:1 c:1,", "['a:1', 'b:1', 'c:1']"),
         ("allow", "a/*, b c", "['a/*', 'b c']"),
         ("git-fetch-by-id", "1", "true"),
         ("private-origins", "FALSE", "false"),

@@ -195,7 +195,7 @@ const HEALTHY: [(&str, usize); 10] = [
     ("key_depth = 1", 2),
     ("prefix_replicas = { \"a/\" = 1 }", 2),
     ("last_copies = \"keep\"\nhot_rate = 0", 2),
-    ("host_names = [\"data.example\"]\nupstreams = { \"\" = { concurrency = 1 } }", 2),
+    ("host_names = [\"data.example\"]\norigin_limits = { \"\" = { concurrency = 1 } }", 2),
     ("allow = [\"a/*\"]\nscrub_interval = \"1day\"", 2),
 ];
 

@@ -270,7 +270,7 @@ async fn get_patiently(node: &Serve, path: &str) -> String {
 async fn small_cluster(disks: &[SmallDisk], provider: &[&str]) -> Cluster {
     let paths: Vec<_> = disks.iter().map(|disk| disk.0.path().to_owned()).collect();
     let config =
-        format!("{}replicas = 1\nrequest_patience = \"3s\"\n", QUICK.replace("request_timeout = \"25s\"\n", ""));
+        format!("{}replicas = 1\nrequest_timeout = \"3s\"\n", QUICK.replace("request_timeout = \"25s\"\n", ""));
     let config = config.replace("disk_high = 1.0\ndisk_low = 0.999\n", "disk_high = 0.9\ndisk_low = 0.7\n");
     let small = move |node: &mut Serve| {
         let number: usize = node.name[1..].parse().unwrap();

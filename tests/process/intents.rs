@@ -107,7 +107,10 @@ async fn exported_pins_can_be_imported_elsewhere_and_a_file_with_an_error_change
         to.nodes[0].ask(&["import", name]).await.unwrap_err();
         assert_eq!(pins(&to, 0).await, before);
     }
-    std::fs::write(&file, exported).unwrap();
+    // A member of 0.7.0 exports the records of inherited deny rules.
+    let mut exported: serde_json::Value = serde_json::from_str(&exported).unwrap();
+    exported["denied"] = serde_json::json!([{ "pattern": "%upstream/a/%%f1" }]);
+    std::fs::write(&file, exported.to_string()).unwrap();
     for said in ["2 pins set, 0 unchanged", "0 pins set, 2 unchanged"] {
         assert_eq!(to.nodes[0].ask(&["import", name]).await.unwrap().trim(), said);
     }

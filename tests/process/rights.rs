@@ -210,7 +210,7 @@ async fn an_origin_decides_who_reads_and_those_go_on_while_it_is_down() {
     upstream.set_authorization(SENT);
     let asks_origin = |node: &mut Serve| {
         node.with("--auth", "origin");
-        node.with("--auth-kept", "1s");
+        node.with("--auth-cache-ttl", "1s");
         node.with_variable("DATAD_ORIGIN_CREDENTIALS", "127.0.0.1 me canary-3f9c");
         node.with_variable("DATAD_LOG", "trace,tokio=info");
     };

@@ -15,6 +15,8 @@ fn default_of(option: &str) -> Option<f64> {
         "git_cache_bytes" => Some(constant("src/providers/git/config.rs", "CACHE_BYTES")),
         "shutdown_timeout" => Some(datad_gossip::Node::SHUTDOWN_TIMEOUT.as_secs_f64()),
         "shutdown_delay" => Some(constant("src/cli/setup.rs", "SHUTDOWN_DELAY")),
+        "validation_timeout" => Some(NodeConfig::default().validation_timeout_or_default().as_secs_f64()),
+        "not_found_ttl" => Some(NodeConfig::default().not_found_ttl_or_default().as_secs_f64()),
         "etcd_ttl" => Some(constant("src/etcd/config.rs", "LEASE_TTL")),
         field => {
             let default = serde_json::to_value(NodeConfig::default()).unwrap()[field].clone();

@@ -189,11 +189,18 @@ fn rooms_of_the_library_import_only_rooms_above_them() {
 #[test]
 fn decisions_import_only_decisions_above_them() {
     let read = Crate::read(&sources("src"), "lib.rs");
-    let inside = |file: &str| file.strip_prefix("core/").map(ToOwned::to_owned).filter(|file| file != "mod.rs");
-    let within = read.imports().into_iter().filter_map(|(from, all)| {
-        Some((inside(&from)?, all.iter().filter_map(|to| inside(to)).collect::<BTreeSet<String>>()))
-    });
-    assert_eq!(upward(&within.collect(), &CORE), Vec::<String>::new());
+    // Unlike `app`, `core/app` is one room.
+    let inside = |file: &str| {
+        let room = file.strip_prefix("core/")?.split('/').next()?;
+        (room != "mod.rs").then(|| room.to_owned())
+    };
+    let mut within: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (from, all) in read.imports() {
+        if let Some(from) = inside(&from) {
+            within.entry(from).or_default().extend(all.iter().filter_map(|to| inside(to)));
+        }
+    }
+    assert_eq!(upward(&within, &CORE), Vec::<String>::new());
 }
 
 #[test]

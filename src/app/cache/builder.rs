@@ -6,10 +6,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use super::{
+    bounds::{CacheKey, Cacheable},
     codec::{downcast_ref, erase},
     handle::Cache,
     key::{self, KeyId},
-    settings::{Answer, CacheKey, Cacheable, LoadContext, Loader, Loaders, Settings, Weigher},
+    settings::{Answer, LoadContext, Loader, Loaders, Settings, Weigher},
 };
 use crate::{encoding::value, provider::BoxError};
 

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{
+    bounds::{CacheKey, Cacheable},
     codec::{ValueCodec, downcast},
     error::CacheError,
     key::{self, ALL_KEYS, KeyId},
-    settings::{CacheKey, Cacheable, Loaders, Settings},
+    settings::{Loaders, Settings},
     untyped::{KeyList, UntypedCache},
     write::Written,
 };

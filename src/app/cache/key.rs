@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use smallvec::SmallVec;
 
-use super::{error::CacheError, settings::CacheKey};
+use super::{bounds::CacheKey, error::CacheError};
 use crate::{
     encoding::{
         id_shape, json,

@@ -9,7 +9,7 @@
 //!
 //! | file | concern |
 //! | --- | --- |
-//! | `handle`, `builder`, `settings`, `error` | the public API |
+//! | `handle`, `builder`, `bounds`, `settings`, `error` | the public API |
 //! | `untyped`, `codec` | hide the types of keys and values from all that follows |
 //! | `messages` | the calls between nodes |
 //! | `store`, `entries`, `expiry` | one node's values, and who may add to them |
@@ -29,6 +29,7 @@
 //! | `registration` | registers a cache with a node |
 
 mod batch;
+mod bounds;
 mod builder;
 mod codec;
 mod entries;
@@ -57,10 +58,11 @@ mod untyped;
 mod write;
 
 pub use self::{
+    bounds::{CacheKey, Cacheable},
     builder::CacheBuilder,
     error::CacheError,
     handle::Cache,
-    settings::{CacheKey, Cacheable, LoadContext},
+    settings::LoadContext,
     write::Written,
 };
 pub use crate::core::app::CacheUsage;

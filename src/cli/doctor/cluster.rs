@@ -175,7 +175,6 @@ mod tests {
         for (status, member, words) in [
             (json!({ "trouble": "the catalog cannot be written to disk" }), json!({}), ["catalog", "log"]),
             (json!({ "waiting_for": ["reworded"], "causes": { "reworded": "dns" } }), json!({}), ["reworded", "DNS"]),
-            (json!({ "waiting_for": ["a reachable seed; h:1: no answer"] }), json!({}), ["h:1", "UDP"]),
             (json!({ "clocks_apart": [{ "node": "n2", "ahead_seconds": -600 }] }), json!({}), ["600 s behind", "NTP"]),
             (json!({ "settings_differ": setting }), json!({}), ["`replicas` is 2 on n1 and 3 on n2", "same value"]),
             (

@@ -7,8 +7,8 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 
-/// Flags of 0.7.0, each with the one that replaces it. They are errors, because ignoring `DATAD_GIT_ALLOW` would open a node.
-const REMOVED: [(&str, &str); 11] = [
+/// Names of 0.7.0, each with the one that replaces it. They are errors, because ignoring `DATAD_GIT_ALLOW` would open a node.
+const REMOVED: [(&str, &str); 12] = [
     ("auth-kept", "auth-cache-ttl"),
     ("auth-offline", "auth-stale-ttl"),
     ("cache-rules", "cache-rule"),
@@ -19,6 +19,7 @@ const REMOVED: [(&str, &str); 11] = [
     ("request-patience", "request-timeout"),
     ("seeds", "seed"),
     ("stalled-fetch-patience", "fetch-stall-timeout"),
+    ("token-file", "admin-token-file"),
     ("upstreams", "origin-limits"),
 ];
 

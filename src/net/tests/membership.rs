@@ -128,5 +128,5 @@ async fn a_peer_with_an_unsupported_revision_is_told_to_upgrade() {
     let hello = Hello { revision: REVISION_OLDEST - 1, ..a.net.hello() };
     write_frame(&mut send, &StreamHeader::Hello(hello)).await.unwrap();
     let (_, reason) = explain(&connection.closed().await);
-    assert!(reason.contains("upgrade it"), "{reason}");
+    assert!(reason.contains("upgrade all nodes to 0.7.0 first, or stop them all"), "{reason}");
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, io, num::NonZeroUsize, path::PathBuf, time::Duration};
 
-use super::{process::version::GitVersion, push::PushPolicy};
+use super::process::version::GitVersion;
 use crate::providers::{AllowList, OriginCredentials, UpstreamUrls, programs::default_concurrency};
 
 /// The default size of the pack cache.
@@ -117,6 +117,17 @@ impl fmt::Debug for GitConfig {
             .field("stall", &self.stall)
             .finish_non_exhaustive()
     }
+}
+
+/// What a node does with pushes, LFS uploads and LFS locks; see [`GitConfig::push`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PushPolicy {
+    /// Redirect them to an HTTP(S) origin with status 307, unless the request carries a token of this cluster.
+    #[default]
+    Redirect,
+    /// Refuse them, and explain how to push to the origin.
+    Refuse,
 }
 
 /// Why a [`Git`](super::Git) provider cannot be set up. At most the data directory has changed.

@@ -43,8 +43,7 @@ mod setup;
 mod tests;
 
 pub use self::{
-    config::{GitConfig, GitError},
+    config::{GitConfig, GitError, PushPolicy},
     process::version::GitVersion,
-    push::PushPolicy,
     setup::Git,
 };

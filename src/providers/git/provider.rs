@@ -20,12 +20,13 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use url::Url;
 
 use super::{
+    config::PushPolicy,
     lfs::{self, Pointer},
     mirror::maintenance::Cause,
     origin::{template::Scheme, tiers},
     path::{self, GitRequest},
     process::progress::counting_cpu_time,
-    push::{PushPolicy, Write},
+    push::Write,
     repository::{Repository, refusal},
     resource::{Caller, Resource},
     serve::early,

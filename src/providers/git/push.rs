@@ -6,6 +6,7 @@
 use http::{Response, StatusCode, header, request::Parts};
 
 use super::{
+    config::PushPolicy,
     lfs,
     origin::template::{Remote, Scheme, url_encoded},
     path::{self, GitRequest},
@@ -15,17 +16,6 @@ use crate::{
     provider::{Body, UpdateError, empty},
     providers::parts::plain,
 };
-
-/// What a node does with pushes, LFS uploads and LFS locks; see [`GitConfig::push`](super::GitConfig::push).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum PushPolicy {
-    /// Redirect them to an HTTP(S) origin with status 307, unless the request carries a token of this cluster.
-    #[default]
-    Redirect,
-    /// Refuse them, and explain how to push to the origin.
-    Refuse,
-}
 
 /// A request that only the origin can handle.
 pub(super) struct Write<'a> {

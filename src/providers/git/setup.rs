@@ -15,7 +15,7 @@ use url::Url;
 use super::{
     app::Tokens,
     browse::Browser,
-    config::{GitConfig, GitError},
+    config::{GitConfig, GitError, PushPolicy},
     freshness::FreshnessPolicy,
     lfs::LfsObjects,
     mirror::{
@@ -25,7 +25,6 @@ use super::{
     origin::{client::OriginClient, templates::Origins},
     process::{cat_file::CatFilePool, program::Program, system::System, tools::Tools},
     protocol::ref_filter::RefFilter,
-    push::PushPolicy,
     resource::Caller,
     serve::{backend::Backend, pack_cache::PackCache, relay_state::Relays},
 };

@@ -56,11 +56,10 @@ async fn a_missing_source_directory_is_an_outage() {
 }
 
 #[tokio::test]
-async fn the_former_variable_sets_the_allow_list() {
+async fn a_variable_sets_the_allow_list() {
     let source = tempfile::tempdir().unwrap();
     let options = ["--files", source.path().to_str().unwrap()];
-    let cluster =
-        Cluster::start_with(1, QUICK, &options, |node| node.with_variable("DATAD_GIT_ALLOW", "a/*,b/*")).await;
+    let cluster = Cluster::start_with(1, QUICK, &options, |node| node.with_variable("DATAD_ALLOW", "a/*,b/*")).await;
     assert_eq!(get(cluster.nodes[0].http, "/b/file").await.unwrap().status, 404);
     assert_eq!(get(cluster.nodes[0].http, "/c/file").await.unwrap().status, 403);
 }

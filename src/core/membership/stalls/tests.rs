@@ -94,7 +94,7 @@ fn a_node_believes_that_all_others_are_dead_only_once_it_has_stopped_stalling() 
 
 #[test]
 fn a_substitute_is_punctual_stays_and_has_all_types() {
-    const TYPES: &str = "absences,cache/a/1,actor/b/1";
+    const TYPES: &str = "cache/a/1,actor/b/1";
     let beside =
         |others: &[(MemberState, &str)]| Substitute::in_view(&View::example(&[&[(Serving, TYPES)], others].concat()));
     let with = |more: &str| beside(&[(Serving, &format!("{TYPES},{more}"))]);
@@ -108,8 +108,7 @@ fn a_substitute_is_punctual_stays_and_has_all_types() {
         beside(&[]),
         beside(&[(Left, TYPES)]),
         beside(&[(Leaving, TYPES), (Dead, TYPES)]),
-        beside(&[(Serving, "absences,cache/a/1,actor/b/2")]),
-        beside(&[(Serving, TYPES), (Serving, "cache/a/1,actor/b/1")]),
+        beside(&[(Serving, "cache/a/1,actor/b/2")]),
     ] {
         assert_eq!(substitute, Substitute::None);
     }
