@@ -29,6 +29,9 @@ pub(super) fn check(flags: &[&str], variables: &[(&str, &str)], file: &str) -> O
     let required = format!("name = 'n1'\ndata = '/d'\nfiles = '/f'\nseeds = ['127.0.0.1:1']\ncluster_key = '{key}'");
     let mut settings: toml::Table = required.parse().unwrap();
     settings.extend(file.parse::<toml::Table>().unwrap());
+    if settings.contains_key("seed") {
+        settings.remove("seeds");
+    }
     fs::write(&config, settings.to_string()).unwrap();
     program(&["check"]).args(flags).env("DATAD_CONFIG", config.path()).envs(variables.iter().copied()).output().unwrap()
 }
