@@ -410,7 +410,7 @@ async fn a_thread_that_does_not_go_on() {
         Ok(())
     });
     load.until_more(100).await;
-    // The thread may hold what the others need, or belong to those that are allowed to wait.
+    // The other workers may be asleep, with nobody left to wake them.
     eventually("the alert fires", async || {
         let _stopped = Stopped::of(node);
         let hangs = async {

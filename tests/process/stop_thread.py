@@ -6,6 +6,8 @@ import random
 import sys
 
 SEIZE, INTERRUPT, DETACH, ALL_THREADS = 0x4206, 0x4207, 17, 0x40000000
+# writev and sendto. Only a worker that is polling a task writes to a connection; any other thread is allowed to wait.
+WRITES = {"x86_64": ("20", "44"), "aarch64": ("66", "206")}[os.uname().machine]
 libc = ctypes.CDLL(None, use_errno=True)
 libc.ptrace.argtypes = [ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p]
 
@@ -25,8 +27,7 @@ while True:
     ptrace(INTERRUPT, thread)
     os.waitpid(thread, ALL_THREADS)
     with open(f"{tasks}/{thread}/syscall") as call:
-        # A thread that waits is in a system call; one that works is mostly not.
-        if call.read().startswith("-1 "):
+        if call.read().split()[0] in WRITES:
             break
     ptrace(DETACH, thread)
 print("stopped", flush=True)
