@@ -11,6 +11,8 @@ mod durable;
 mod example;
 #[path = "app/methods.rs"]
 mod methods;
+#[path = "app/overload.rs"]
+mod overload;
 mod readme;
 #[path = "app/stalls.rs"]
 mod stalls;
@@ -55,11 +57,7 @@ fn plain(faults: &str) -> App {
 /// Asserts that one run passes, and reaches the situation "done".
 #[track_caller]
 fn passes(app: App) {
-    passes_with_seed(1, app);
-}
-
-fn passes_with_seed(seed: u64, app: App) {
-    let outcome = app.run(seed);
+    let outcome = app.run(1);
     assert_eq!(outcome.violation, None);
     assert!(outcome.reached.contains("done"), "no workload has reached its end");
 }

@@ -8,7 +8,6 @@ use std::{
 };
 
 use futures::FutureExt;
-use quinn::ClientConfig;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -23,7 +22,11 @@ use super::{
     transport::DIAL_TIMEOUT,
     wire::{Hello, HelloRefusal, HelloReply, StreamHeader, calls::Vouch},
 };
-use crate::{core::membership::Obstacle, key::NodeName, util::codec};
+use crate::{
+    core::membership::Obstacle,
+    key::NodeName,
+    util::{codec, patience},
+};
 
 /// The minimum and maximum backoff after a failed dial. With the handshake timeout, they let a node use a restored link
 /// within a second.
@@ -126,9 +129,10 @@ impl Net {
 
     async fn dial(self: Arc<Self>, address: SocketAddr, failures: u32) -> Result<Arc<Peer>, DialError> {
         let advertised = self.advertise();
-        let attempt = tokio::time::timeout(DIAL_TIMEOUT, self.handshake(address, self.client(), self.silence_max));
+        let attempt = patience::timeout(DIAL_TIMEOUT, self.handshake(address, self.silence_max));
+        let began = Instant::now();
         let outcome = tokio::select! {
-            outcome = attempt => outcome.unwrap_or_else(|_| {
+            outcome = attempt => outcome.unwrap_or_else(|| {
                 Err(DialError::Unreachable { address, cause: Obstacle::Timeout, reason: format!("no answer within {DIAL_TIMEOUT:?}") })
             }),
             () = self.stop.cancelled() => Err(DialError::Stopping),
@@ -145,7 +149,7 @@ impl Net {
         match &outcome {
             Ok(peer) => {
                 self.keep(address, peer.clone());
-                self.spawn_streams(address, peer.clone());
+                self.spawn_streams(address, peer.clone(), began.elapsed());
             }
             Err(error) => self.record_failure(address, error, failures + 1),
         }
@@ -186,23 +190,20 @@ impl Net {
     }
 
     /// Connects to `address`, whose first packet has to arrive within `silence_max`.
-    pub(super) async fn handshake(
-        &self,
-        address: SocketAddr,
-        client: ClientConfig,
-        silence_max: Duration,
-    ) -> Result<Arc<Peer>, DialError> {
+    pub(super) async fn handshake(&self, address: SocketAddr, silence_max: Duration) -> Result<Arc<Peer>, DialError> {
         self.check_family(address)?;
         let unreachable = |(cause, reason)| DialError::Unreachable { address, cause, reason };
         // The name in the TLS hello is not the one that is verified: see identity.rs.
         let mut connecting = self
             .endpoint
-            .connect_with(client, address, "datad")
+            .connect_with(self.client(), address, "datad")
             .map_err(|error| unreachable((Obstacle::Other, error.to_string())))?;
-        if tokio::time::timeout(silence_max, connecting.handshake_data()).await.is_err() {
+        if patience::timeout(silence_max, connecting.handshake_data()).await.is_none() {
             return Err(unreachable((Obstacle::Timeout, format!("no answer: nothing received for {silence_max:?}"))));
         }
         let connection = connecting.await.map_err(|error| unreachable(refusal::explain(&error)))?;
+        let names = identity::names_of(&connection);
+        self.note_answer(address, &names);
         let hello = self.hello();
         let greeting = async {
             let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
@@ -218,7 +219,6 @@ impl Net {
             HelloReply::Welcome(hello) => hello,
             HelloReply::Refused(refusal) => return Err(DialError::Refused { address, refusal }),
         };
-        let names = identity::names_of(&connection);
         if !names.iter().any(|name| name == theirs.name.as_str()) {
             connection.close(code::REFUSED, b"the certificate does not carry the name");
             return Err(DialError::WrongName { address, expected: theirs.name, found: names });
@@ -296,10 +296,9 @@ impl Net {
         let timeout = self.silence_max / 3;
         self.tasks.spawn(async move {
             let question = Vouch { keys: Vec::new(), ring: 0 };
-            if let Err(error) = old.call(question, timeout).await
-                && !error.was_answered()
-            {
-                debug!(peer = %old.name, %error, "an older connection is dead");
+            let reply = patience::timeout(timeout, old.call(question, Duration::MAX)).await;
+            if reply.is_none_or(|reply| reply.is_err_and(|error| !error.was_answered())) {
+                debug!(peer = %old.name, "an older connection is dead");
                 close(&old);
             }
         });

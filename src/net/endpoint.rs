@@ -19,33 +19,37 @@ use tracing::debug;
 
 use super::{
     address::OwnAddress,
+    catch_up::CatchingUp,
     errors::code,
     failures::HandshakeFailures,
     identity::{Identity, ShownCertificate},
     no_socket::NoSocket,
     peer_service::PeerService,
-    slot::ConnectionState,
-    transport::{ACCEPT_TIMEOUT, DIAL_TIMEOUT, HANDSHAKES_MAX, payload_max, transport},
+    pulse::Pulses,
+    slot::{ConnectionState, Heard},
+    transport::{DIAL_TIMEOUT, HANDSHAKES_MAX, payload_max, transport},
     wire::{HelloRefusal, REVISION, REVISION_OLDEST},
 };
 use crate::{
     config::Profile,
+    core::membership::grace_max,
     key::NodeName,
     util::rate_limiter::KeyedRateLimiter,
     world::{Sessions, Socket, World},
 };
+use futures::FutureExt;
 
 /// The goodbyes that wait for the next round of membership.
 const GOODBYES_MAX: usize = 64;
 
-/// The shortest scheduling gap that counts as a suspension of this process. A shorter one may be mere load.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A peer that is dialled and sends nothing at all is dialled again after this number of assumed
 /// round trips, but not before this time. QUIC repeats its first packet after 3, 9, 21 and 45 of
 /// them: after the third, a new dial finds a link that is back sooner than a longer wait does. A
 /// peer that has answered gets [`DIAL_TIMEOUT`], for it may just be busy.
 const SILENT_ROUND_TRIPS: u32 = 22;
 const SILENT_MIN: Duration = Duration::from_millis(1_100);
+/// Those of a handshake and its hello. A late member may need its grace period for each.
+const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// The shortest time between two stateless resets. A peer that uses a connection that this end has
 /// given up gets one, and dials again. With this value, a node with hundreds of peers resets all of
 /// them at once after a crash or a cut; quinn's default allows 50 a second. A flood of strange
@@ -85,20 +89,17 @@ pub(crate) struct Net {
     /// This node's current TLS identity.
     proof: ArcSwap<Proof>,
     transport: Arc<TransportConfig>,
-    /// The same, except that a handshake outlasts a longer silence. An established connection has the shorter idle timeout of its ends.
-    pub(super) patient_transport: Arc<TransportConfig>,
     /// The addresses with a patient dial in progress.
-    pub(super) patient_dials: Mutex<BTreeSet<SocketAddr>>,
+    pub(super) patient_dials: Mutex<BTreeMap<SocketAddr, Heard>>,
     /// What a simulated world puts in the place of TLS.
     insecure: Option<Sessions>,
     /// The revision of the messages that this node uses.
     pub(super) revision: u16,
     /// The timeout for the first packet from a dialled peer.
     pub(super) silence_max: Duration,
-    /// After a pause longer than this, peers may have given up their connections with us.
-    pub(super) pause_max: Duration,
-    /// Changes after a long pause of this process.
-    pub(super) paused: watch::Sender<()>,
+    /// What a handshake with a late member may take in addition.
+    pub(super) grace: Duration,
+    pub(super) pulses: Arc<Pulses>,
 }
 
 /// QUIC's statistics of the connection to a peer. They restart with each connection.
@@ -155,9 +156,6 @@ impl Net {
         profile: &Profile,
     ) -> std::io::Result<Arc<Self>> {
         let bound = socket.local_addr()?;
-        let mut patient_transport = transport(profile, &world.limits());
-        world.adjust_transport(&mut patient_transport);
-        patient_transport.max_idle_timeout(profile.idle_timeout.max(ACCEPT_TIMEOUT).try_into().ok());
         let mut transport = transport(profile, &world.limits());
         world.adjust_transport(&mut transport);
         let transport = Arc::new(transport);
@@ -172,6 +170,8 @@ impl Net {
         config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
         let insecure = world.insecure_sessions(&name);
         let (server, proof) = proof(identity, insecure.clone(), &transport);
+        let pulses = Arc::new(Pulses::new(profile.idle_timeout));
+        let runtime = Arc::new(CatchingUp { runtime, pulses: pulses.clone() });
         let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
         Ok(Arc::new(Self {
             name,
@@ -200,14 +200,21 @@ impl Net {
             refused: watch::Sender::new(None),
             proof: ArcSwap::from_pointee(proof),
             transport,
-            patient_transport: Arc::new(patient_transport),
             patient_dials: Mutex::default(),
             insecure,
             revision: if world.is_previous_release() { REVISION_OLDEST } else { REVISION },
             silence_max: (profile.initial_rtt * SILENT_ROUND_TRIPS).clamp(SILENT_MIN, DIAL_TIMEOUT),
-            pause_max: profile.idle_timeout.saturating_sub(profile.keep_alive).max(PAUSE_MIN),
-            paused: watch::Sender::new(()),
+            grace: grace_max(profile) * HANDSHAKE_ROUND_TRIPS,
+            pulses,
         }))
+    }
+
+    /// Runs `work`, in a task of its own only if it has to wait. On a busy node, each task would wait for its turn.
+    pub(super) fn run_or_spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let mut work = Box::pin(work);
+        if work.as_mut().now_or_never().is_none() {
+            self.tasks.spawn(work);
+        }
     }
 
     /// Where other nodes reach this one.

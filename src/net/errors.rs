@@ -15,7 +15,7 @@ pub(crate) mod code {
     pub(crate) const SUPERSEDED: VarInt = VarInt::from_u32(3);
     pub(crate) const BROKEN: VarInt = VarInt::from_u32(4);
     pub(crate) const OVERLOADED: VarInt = VarInt::from_u32(5);
-    pub(crate) const PAUSED: VarInt = VarInt::from_u32(6);
+    pub(crate) const SILENT: VarInt = VarInt::from_u32(6);
     /// A shutdown after the peer has acknowledged the response to each of its messages that was handled. Like the GOAWAY of
     /// HTTP/2, it tells the peer that its other messages can be sent elsewhere.
     pub(crate) const ANSWERED: VarInt = VarInt::from_u32(7);

@@ -35,7 +35,7 @@ impl Net {
         }
         self.gossip_largest.fetch_max(message.len() as u64, Ordering::Relaxed);
         let net = self.clone();
-        self.tasks.spawn(async move {
+        self.run_or_spawn(async move {
             let _permit = permit;
             let sent = async {
                 let peer = net.peer(address, None).await.ok().filter(|peer| is_meant(&peer.name))?;
@@ -48,6 +48,7 @@ impl Net {
                 stream.finish().ok()
             };
             tokio::select! {
+                biased;
                 _ = tokio::time::timeout(GOSSIP_TIMEOUT, sent) => {}
                 () = net.stop.cancelled() => {}
             }

@@ -18,14 +18,15 @@
 //! - **Data, copies and calls have separate limits**, and the connection window covers all stream windows, so slow
 //!   clients cannot stall gossip. Up to 512 MiB from one peer may be buffered. Gossip uses streams, because large
 //!   messages exceed a QUIC datagram.
-//! - **Recovery does not wait for QUIC's backoff:** see `request/stall_probe.rs` and `net/congestion.rs`. After a long
-//!   process pause, nodes reconnect, because QUIC would take the pause for a round trip.
+//! - **Recovery does not wait for QUIC's backoff:** see `request/stall_probe.rs` and `net/congestion.rs`.
+//! - **A busy node keeps its connections:** see `net/pulse.rs` and `net/catch_up.rs`. Its handshakes take as many of its turns as they need.
 //! - **Stateless resets work across restarts**, at up to 10,000 a second, because hundreds of peers need one after a
 //!   partition.
 //! - **Writes also watch for a stopped stream.** quinn does not wake a writer that waits for the connection, which
 //!   would leak its task.
 
 mod address;
+mod catch_up;
 mod certificates;
 mod congestion;
 mod connections;
@@ -45,6 +46,7 @@ mod no_socket;
 mod patient_dial;
 mod peer;
 mod peer_service;
+mod pulse;
 mod refusal;
 mod serve;
 mod slot;

@@ -29,13 +29,11 @@ use crate::{
     core::membership::Obstacle,
     util::{
         codec::{self, CodecError, FRAME_BYTES_MAX, OPENING_BYTES_MAX},
+        patience,
         rate_limiter::subscriber,
         trace,
     },
 };
-
-/// How many times the watch for pauses runs within the shortest pause that counts.
-const PAUSE_LOOKS: u32 = 4;
 
 impl Net {
     /// Starts accepting connections. `inbound` handles their streams, and those of dialled connections.
@@ -43,7 +41,7 @@ impl Net {
         if self.inbound.set(Arc::downgrade(inbound)).is_err() {
             return;
         }
-        self.tasks.spawn(self.clone().watch_for_pauses(self.pause_max));
+        self.tasks.spawn(self.pulses.clone().close_silent_connections(self.stop.clone()));
         let net = self.clone();
         self.tasks.spawn(async move {
             loop {
@@ -52,21 +50,23 @@ impl Net {
                     () = net.stop.cancelled() => None,
                 };
                 let Some(incoming) = incoming else { break };
+                net.note_packet(incoming.remote_address());
                 let Some((incoming, permit)) = net.admit(incoming) else { continue };
                 let accepting = net.clone();
                 net.tasks.spawn(async move {
                     let remote = incoming.remote_address();
-                    let accept = tokio::time::timeout(ACCEPT_TIMEOUT, accepting.accept(incoming));
+                    let began = Instant::now();
                     tokio::select! {
-                        outcome = accept => match outcome {
-                            Ok(Ok(None)) => debug!(%remote, "this node dialled itself"),
-                            Ok(Ok(Some(peer))) => {
+                        biased;
+                        outcome = accepting.accept(incoming) => match outcome {
+                            Ok(None) => debug!(%remote, "this node dialled itself"),
+                            Ok(Some(peer)) => {
                                 accepting.keep(peer.advertise, peer.clone());
-                                accepting.spawn_streams(peer.advertise, peer);
+                                accepting.spawn_streams(peer.advertise, peer, began.elapsed());
                             }
-                            Ok(Err(reason)) => warn!(%remote, %reason, "refused a connection"),
-                            Err(_) => warn!(%remote, "refused a connection: the handshake timed out"),
+                            Err(reason) => warn!(%remote, %reason, "refused a connection"),
                         },
+                        () = accepting.handshake_timeout() => warn!(%remote, "refused a connection: the handshake timed out"),
                         () = accepting.stop.cancelled() => {}
                     }
                     drop(permit);
@@ -81,7 +81,7 @@ impl Net {
         let now = Instant::now();
         let mut had = self.handshakes_had.lock().expect("no panic under this lock");
         let ahead = had.delay(&from, now);
-        let busy = self.handshakes.available_permits() <= HANDSHAKES_MAX / 2 || ahead > HANDSHAKES_AHEAD / 2;
+        let busy = self.has_many_handshakes() || ahead > HANDSHAKES_AHEAD / 2;
         // A spoofed address never receives the retry packet, so it cannot exhaust the permits or another address's
         // rate.
         if busy && !incoming.remote_address_validated() && incoming.may_retry() {
@@ -101,21 +101,16 @@ impl Net {
         Some((incoming, permit))
     }
 
-    /// Closes all connections after this process was suspended for longer than `limit`, because the peers have dropped
-    /// them. A surviving connection would measure the suspension as a round trip, and be paced by it for a minute.
-    async fn watch_for_pauses(self: Arc<Self>, limit: Duration) {
-        loop {
-            let looked = Instant::now();
-            tokio::select! {
-                () = tokio::time::sleep(limit / PAUSE_LOOKS) => {}
-                () = self.stop.cancelled() => return,
-            }
-            let away = looked.elapsed();
-            if away > limit {
-                warn!(?away, "this process was suspended or starved of CPU; reconnecting");
-                self.paused.send_replace(());
-            }
+    /// Completes when an incoming handshake has taken too long.
+    async fn handshake_timeout(&self) {
+        patience::sleep(ACCEPT_TIMEOUT).await;
+        if !self.has_many_handshakes() {
+            patience::sleep(self.grace).await;
         }
+    }
+
+    fn has_many_handshakes(&self) -> bool {
+        self.handshakes.available_permits() <= HANDSHAKES_MAX / 2
     }
 
     /// The accepting side of a handshake: certificate, then hello. Returns `None` if the dialler is this process,
@@ -176,10 +171,10 @@ impl Net {
     }
 
     /// Answers the streams that `peer`, kept for `address`, opens, until the connection ends.
-    pub(super) fn spawn_streams(self: &Arc<Self>, address: SocketAddr, peer: Arc<Peer>) {
+    pub(super) fn spawn_streams(self: &Arc<Self>, address: SocketAddr, peer: Arc<Peer>, handshake_time: Duration) {
+        self.pulses.watch(peer.connection.clone(), handshake_time);
         let net = self.clone();
         let span = debug_span!("peer", name = %peer.name);
-        let mut paused = self.paused.subscribe();
         // When all gossip of the peer so far will be within its rate.
         let mut gossip_paid = Instant::now();
         let serving = async move {
@@ -187,20 +182,16 @@ impl Net {
             loop {
                 tokio::select! {
                     stream = peer.connection.accept_bi() => match stream {
-                        Ok((send, recv)) => net.spawn_stream(&peer, move |inbound, peer| answer(inbound, peer, send, recv)),
+                        Ok((send, recv)) => drop(net.tasks.spawn(net.serve_stream(&peer, |inbound, peer| answer(inbound, peer, send, recv)))),
                         Err(_) => break,
                     },
                     stream = next_gossip(&peer, gossip_paid) => match stream {
                         Ok(recv) => {
                             gossip_paid = gossip_paid.max(Instant::now()) + GOSSIP_COST;
-                            net.spawn_stream(&peer, move |inbound, peer| recv_gossip(inbound, peer, recv));
+                            net.run_or_spawn(net.serve_stream(&peer, |inbound, peer| recv_gossip(inbound, peer, recv)));
                         }
                         Err(_) => break,
                     },
-                    _ = paused.changed() => {
-                        peer.connection.close(code::PAUSED, b"was stopped for a while");
-                        break;
-                    }
                     () = net.closing.cancelled().then(|()| peer.messages.close(&peer.connection)) => break,
                     () = net.stop.cancelled() => break,
                 }
@@ -213,23 +204,22 @@ impl Net {
         self.tasks.spawn(self.open.track_future(serving.instrument(span)));
     }
 
-    fn spawn_stream<F, T>(self: &Arc<Self>, peer: &Arc<Peer>, task: F)
+    /// Returns the work for one stream, which ends with the node.
+    fn serve_stream<F, T>(&self, peer: &Arc<Peer>, task: F) -> impl Future<Output = ()> + Send + use<F, T>
     where
         F: FnOnce(Arc<dyn PeerService>, Arc<Peer>) -> T,
         T: Future<Output = Result<(), CodecError>> + Send + 'static,
     {
-        let Some(inbound) = self.inbound.get().and_then(std::sync::Weak::upgrade) else { return };
-        let work = task(inbound, peer.clone());
+        let work = self.inbound.get().and_then(std::sync::Weak::upgrade).map(|inbound| task(inbound, peer.clone()));
         let stop = self.stop.clone();
-        self.tasks.spawn(
-            async move {
-                tokio::select! {
-                    ended = work => if let Err(error) = ended { debug!(%error, "stream aborted") },
-                    () = stop.cancelled() => {}
-                }
+        let served = async move {
+            if let Some(work) = work
+                && let Some(Err(error)) = stop.run_until_cancelled(work).await
+            {
+                debug!(%error, "stream aborted");
             }
-            .in_current_span(),
-        );
+        };
+        served.in_current_span()
     }
 }
 
@@ -247,9 +237,9 @@ async fn recv_gossip(
     peer: Arc<Peer>,
     mut recv: quinn::RecvStream,
 ) -> Result<(), CodecError> {
-    let read = tokio::time::timeout(OPENING_TIMEOUT, recv.read_to_end(GOSSIP_BYTES_MAX)).await;
+    let read = patience::timeout(OPENING_TIMEOUT, recv.read_to_end(GOSSIP_BYTES_MAX)).await;
     let message = read
-        .map_err(|_| CodecError::Broken("read timed out".into()))?
+        .ok_or_else(|| CodecError::Broken("read timed out".into()))?
         .map_err(|error| CodecError::Broken(error.to_string()))?;
     inbound.gossip(peer.advertise, gossip::decode(message.into())?);
     Ok(())
@@ -262,21 +252,21 @@ async fn answer(
     mut send: quinn::SendStream,
     mut recv: quinn::RecvStream,
 ) -> Result<(), CodecError> {
-    let opening = tokio::time::timeout(
+    let opening = patience::timeout(
         OPENING_TIMEOUT,
         codec::read_frame_with::<StreamHeader, HeaderList>(&mut recv, OPENING_BYTES_MAX),
     );
     let (opening, headers) = match opening.await {
-        Ok(Ok(Some(opening))) => opening,
-        Ok(Ok(None)) => return Ok(()),
-        Ok(Err(error)) => {
+        Some(Ok(Some(opening))) => opening,
+        Some(Ok(None)) => return Ok(()),
+        Some(Err(error)) => {
             let refusal = Rejection::Malformed(error.to_string());
             let _ = codec::write_frame(&mut send, &Reply::Refused(refusal)).await;
             let _ = send.finish();
             let _ = recv.stop(code::BROKEN);
             return Err(error);
         }
-        Err(_) => {
+        None => {
             let _ = send.reset(code::OVERLOADED);
             return Err(CodecError::Broken("read timed out".into()));
         }

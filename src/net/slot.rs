@@ -16,3 +16,11 @@ pub(super) enum ConnectionState {
     Up(Arc<Peer>),
     Down { error: DialError, failures: u32, retry: Instant },
 }
+
+/// What has come from an address during a patient dial.
+#[derive(Default)]
+pub(super) struct Heard {
+    pub(super) has_packet: bool,
+    /// The names in its certificate.
+    pub(super) names: Vec<String>,
+}

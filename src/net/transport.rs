@@ -12,8 +12,10 @@ use crate::{config::Profile, limits::Limits};
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that opens a stream has this long to send its header.
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The accepting side gives a handshake and its hello this long. A patient dial uses all of it.
+/// The accepting side gives a handshake and its hello this long, and the grace period of a late member if it has room.
 pub(super) const ACCEPT_TIMEOUT: Duration = DIAL_TIMEOUT.saturating_add(OPENING_TIMEOUT);
+/// QUIC's own idle timeout, in those of the profile. A connection's [pulse](super::pulse) usually ends it after one.
+pub(super) const QUIC_IDLE_TIMEOUTS: u32 = 10;
 /// Handshakes in progress before further ones are refused.
 pub(super) const HANDSHAKES_MAX: usize = 256;
 
@@ -55,7 +57,7 @@ pub(super) fn transport(profile: &Profile, limits: &Limits) -> TransportConfig {
         .stream_receive_window(bytes(stream_window))
         .receive_window(bytes(connection_window))
         .send_window(SEND_WINDOW_BYTES)
-        .max_idle_timeout(Some(IdleTimeout::try_from(profile.idle_timeout).unwrap_or(VarInt::from_u32(30_000).into())))
+        .max_idle_timeout(IdleTimeout::try_from(profile.idle_timeout.saturating_mul(QUIC_IDLE_TIMEOUTS)).ok())
         .keep_alive_interval(Some(profile.keep_alive))
         .initial_rtt(profile.initial_rtt)
         .congestion_controller_factory(Arc::new(FlooredCubic))

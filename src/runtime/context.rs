@@ -1,6 +1,7 @@
 //! The constant parts of one node, and its tasks.
 
 mod app;
+mod waiting_calls;
 
 use std::{
     sync::{
@@ -15,7 +16,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::app::ServiceState;
-pub(crate) use self::app::{ACTOR_CALLS_MAX, REPORT_SLICE_ACTORS, Reporter, RunningCache};
+pub(crate) use self::app::{REPORT_SLICE_ACTORS, Reporter, RunningCache};
 use crate::{
     config::{Changeable, NodeConfig},
     core::{membership::SharedSettings, router::Wait},

@@ -21,6 +21,7 @@
 
 pub(crate) mod body;
 pub(crate) mod codec;
+pub(crate) mod counted;
 pub(crate) mod crypto;
 pub(crate) mod expiry_map;
 pub(crate) mod fair_semaphore;
@@ -28,6 +29,7 @@ pub(crate) mod header;
 pub(crate) mod keyed_window;
 pub(crate) mod log_throttle;
 pub(crate) mod memory;
+pub(crate) mod patience;
 pub(crate) mod plural;
 pub(crate) mod published;
 pub(crate) mod rate_limiter;

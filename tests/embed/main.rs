@@ -61,6 +61,7 @@ mod messages;
 mod methods;
 mod missed_updates;
 mod observing;
+mod overload;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod processes;

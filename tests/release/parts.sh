@@ -166,6 +166,7 @@ seeds() {
   build_simulator
   sweeps 1..101 1..13
   ignored_tests 'test(tickets::money_and_seats_are_conserved_in_300_seeds) | test(methods::refusals_and_upgrades_hold_in_100_seeds)'
+  ignored_tests 'test(stall_model::)'
 }
 
 # Thousands of seeds, and hundreds of histories.
@@ -321,7 +322,7 @@ soak() {
   tests/field --program "$program" "${untimed_field_parts[@]}"
 }
 
-# examples/pod.rs as a Deployment: rollouts, crashes, cut links and the loss of etcd. Needs root.
+# examples/pod.rs as a Deployment: rollouts, crashes, cut links and the loss of etcd. Also nodes under overload. Needs root.
 pods() {
   [ -x /usr/sbin/dnsmasq ] || missing+=(dnsmasq-base)
   [ -x /usr/sbin/iptables ] || missing+=(iptables)
@@ -329,6 +330,7 @@ pods() {
   install_missing
   build_tests
   tests/field --program target/debug/datad-gossip pods
+  ignored_tests 'binary(embed) & test(overload::)'
 }
 
 # The field test's clients in every situation. It mostly waits for lifetimes to end, and its time limits are wide. Needs root.

@@ -1,4 +1,4 @@
-//! Shopping carts in memory. A cart acknowledges an item, and then books it with a message to itself.
+//! Shopping carts in memory. Half of them are `#[actor]`s. The others acknowledge an item, and then book it with a message to themselves.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use datad_gossip::{
-    Activation, Client, KeyActor, MessageError,
+    Activation, Client, KeyActor, actor,
     key::Key,
     ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
 };
@@ -24,7 +24,7 @@ use crate::{
         Env, Release, job,
     },
     model::Violation,
-    script::{FaultKind, Script},
+    script::{Fault, FaultKind, Script},
 };
 
 const BUSY_CARTS: u32 = 12;
@@ -34,6 +34,10 @@ const CROWD: u32 = 1_500;
 const CALL_MAX: Duration = Duration::from_secs(8);
 /// A pause of this length ends within the grace period.
 const SHORT_PAUSE: Duration = Duration::from_secs(10);
+/// A machine that runs for this long between two stalls is heard.
+const RETURN: Duration = Duration::from_secs(1);
+/// A slow machine gives a turn to some 60 tasks whenever it runs. Less often than this, it cannot keep up with its peers.
+const HARDLY_RUNS: Duration = Duration::from_secs(1);
 
 type Items = BTreeSet<u64>;
 
@@ -44,6 +48,8 @@ struct Expected {
     always_whole: bool,
     /// No cart lacks an item once its instances have met.
     finally_whole: bool,
+    /// A machine runs so rarely that its packets may stay out for a grace period. A loss that has been reported is in order then.
+    may_fall_silent: bool,
 }
 
 #[derive(Default)]
@@ -139,6 +145,30 @@ impl<const BRIEF: bool> KeyActor for Cart<BRIEF> {
     }
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Basket(Items);
+
+#[actor(name = "basket", id = u32)]
+impl Basket {
+    const IDLE: Duration = Duration::from_secs(3_600);
+
+    /// Returns the earlier items.
+    async fn add(&mut self, item: u64) -> Items {
+        Env::current().think(Duration::from_millis(150)).await;
+        let before = self.0.clone();
+        self.0.insert(item);
+        before
+    }
+
+    async fn list(&self) -> Items {
+        self.0.clone()
+    }
+
+    fn merge(newer: Self, older: Self) -> Option<Self> {
+        Some(Self(&newer.0 | &older.0))
+    }
+}
+
 impl Expected {
     fn of(script: &Script) -> Self {
         let machines = script.machines();
@@ -149,20 +179,38 @@ impl Expected {
         let splits = count(|kind| matches!(Disturbance::of(kind), Some(Network | Etcd | Pause)));
         let stops =
             count(|kind| matches!(kind, FaultKind::Leave { .. } | FaultKind::Drain { .. } | FaultKind::Roll { .. }));
-        let has_short_pause = script.faults.iter().any(|fault| {
-            matches!(fault.kind, FaultKind::Pause { .. }) && fault.lasts.is_some_and(|lasts| lasts <= SHORT_PAUSE)
-        });
+        let short_stalls = script.faults.iter().filter(|fault| is_short_stall(fault, script)).count();
         // A node that stops while it is cut off has nobody to hand over to.
         let finally_whole = crashes == 0 && (splits == 0 || stops == 0);
-        Self { finally_whole, always_whole: finally_whole && splits == usize::from(has_short_pause) }
+        let may_fall_silent =
+            kinds.iter().any(|kind| matches!(kind, FaultKind::Slow { every, .. } if *every > HARDLY_RUNS));
+        Self { finally_whole, always_whole: finally_whole && splits == short_stalls, may_fall_silent }
     }
+
+    fn is_always_whole(self, env: &Env) -> bool {
+        self.always_whole && !(self.may_fall_silent && total(env, Client::actor_state_losses) > 0)
+    }
+}
+
+/// Returns whether `fault` holds up a machine, but does not silence it for a grace period, even with its other faults.
+fn is_short_stall(fault: &Fault, script: &Script) -> bool {
+    let (FaultKind::Pause { node } | FaultKind::Slow { node, .. }) = &fault.kind else { return false };
+    let Some(lasts) = fault.lasts else { return false };
+    let is_next = |other: &Fault| other != fault && (fault.at..fault.at + lasts + RETURN).contains(&other.at);
+    let is_followed = script.faults.iter().any(|other| is_next(other) && other.kind.victims().contains(&node));
+    !is_followed && (lasts <= SHORT_PAUSE || matches!(fault.kind, FaultKind::Slow { .. }))
+}
+
+/// Calls wait for the handover of a machine that hardly runs, however long that takes.
+pub(super) fn must_stay_available(script: &Script) -> bool {
+    availability::applies(script) && !Expected::of(script).may_fall_silent
 }
 
 pub(super) fn application(script: &Script) -> Application {
     let expected = Expected::of(script);
     let mut workloads = vec![job(async move |client, env| shop(&client, &env, expected).await); 2];
     match script.seed.unwrap_or(0) % 8 {
-        _ if availability::applies(script) => workloads.push(job(probe)),
+        _ if must_stay_available(script) => workloads.push(job(probe)),
         0 => workloads.push(job(async move |client, env| fill_many(&client, &env, expected).await)),
         1 => workloads.push(job(listen)),
         2 | 3 => workloads.push(job(toggle_hosting)),
@@ -174,7 +222,7 @@ pub(super) fn application(script: &Script) -> Application {
             let client = client.get().await;
             env.record(|all: &mut Clients| all.0.extend(client));
         });
-        node.actor(|| Cart::<false>).actor(|| Cart::<true>)
+        node.actor(|| Cart::<false>).actor(|| Cart::<true>).in_memory::<Basket>()
     };
     let mut application = Application::new(Release { setup: Arc::new(setup), workloads });
     application.final_checks.push(job(async move |client, env| check_items(&client, &env, expected).await));
@@ -210,7 +258,7 @@ async fn add(client: &Client, env: &Env, cart: u32, expected: Expected) {
     env.judge(Violation::unless(is_fine, 49, || format!("a call to cart {cart} took {took:?}: {result:?}")));
     if let Ok(items) = result {
         env.event(format_args!("cart {cart} got item {item} after {} others", items.len()));
-        env.judge(check_whole(cart, &before, &items, expected.always_whole));
+        env.judge(check_whole(cart, &before, &items, expected.is_always_whole(env)));
         env.record(|all: &mut Acknowledged| all.0.entry(cart).or_default().insert(item));
     }
 }
@@ -240,7 +288,7 @@ async fn check_items(client: &Client, env: &Env, expected: Expected) {
         let must_be_whole = expected.finally_whole || (losses == 0 && has_witness);
         env.judge(check_whole(*cart, before, &items.expect("the cluster has healed"), must_be_whole));
     }
-    env.judge(Violation::unless(losses == 0 || !expected.always_whole, 48, || {
+    env.judge(Violation::unless(losses == 0 || !expected.is_always_whole(env), 48, || {
         format!("{losses} losses were counted, but nothing is lost")
     }));
 }
@@ -262,8 +310,12 @@ fn total(env: &Env, count: fn(&Client) -> u64) -> u64 {
     env.record(|all: &mut Clients| all.0.iter().map(count).sum())
 }
 
-async fn ask(client: &Client, cart: u32, request: Request) -> Result<Items, MessageError> {
-    client.actor::<Cart>(&key(cart)).ask(request).await
+async fn ask(client: &Client, cart: u32, request: Request) -> anyhow::Result<Items> {
+    Ok(match (cart % 2, request) {
+        (1, Request::Add(item, ..)) => Basket::at(client, &cart).add(item).await?,
+        (1, Request::List) => Basket::at(client, &cart).list().await?,
+        (_, request) => client.actor::<Cart>(&key(cart)).ask(request).await?,
+    })
 }
 
 fn key(cart: u32) -> Key {

@@ -26,7 +26,7 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Packages => return packages::application(script),
         BuiltinApp::Pods => return pods::application(script),
     };
-    if availability::applies(script) {
+    if availability::applies(script) && (app != BuiltinApp::Carts || carts::must_stay_available(script)) {
         application.final_checks.push(job(async |_, env| availability::check_probed(&env)));
     }
     application

@@ -6,11 +6,7 @@ use std::{
     time::Duration,
 };
 
-use datad_gossip::{
-    Activation, Cache, Client, KeyActor, MemberState, NodeBuilder,
-    key::Key,
-    ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
-};
+use datad_gossip::{Cache, Client, MemberState, NodeBuilder, actor};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +15,7 @@ use crate::{
     model::Violation,
     script::{Script, draw::pods::Drill},
 };
+use serde::{Deserialize, Serialize};
 
 const CARTS: u32 = 30;
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -73,53 +70,23 @@ impl Expected {
     }
 }
 
-struct Cart;
+#[derive(Default, Serialize, Deserialize)]
+struct Cart(Items);
 
-/// Adds an item, if there is one, and asks for all of them.
-struct Add(Option<u64>, RpcReplyPort<Items>);
+#[actor(name = "cart", id = u32)]
+impl Cart {
+    const IDLE: Duration = Duration::from_secs(3_600);
 
-impl ractor::Message for Add {}
-
-impl Actor for Cart {
-    type Msg = Add;
-    type State = Items;
-    type Arguments = Activation<Items>;
-
-    async fn pre_start(&self, _: ActorRef<Add>, start: Activation<Items>) -> Result<Items, ActorProcessingErr> {
-        Ok(start.memory.unwrap_or_default())
-    }
-
-    async fn handle(
-        &self,
-        _: ActorRef<Add>,
-        Add(item, reply): Add,
-        items: &mut Items,
-    ) -> Result<(), ActorProcessingErr> {
+    /// Adds an item, if there is one, and returns all of them.
+    async fn add(&mut self, item: Option<u64>) -> Items {
         let env = Env::current();
         if let Some(item) = item {
             let is_first = env.record(|handled: &mut Handled| handled.0.insert(item));
             env.judge(Violation::unless(is_first, 27, || format!("the call with item {item} was handled twice")));
-            items.insert(item);
+            self.0.insert(item);
             env.think(Duration::from_millis(200)).await;
         }
-        let _ = reply.send(items.clone());
-        Ok(())
-    }
-}
-
-impl KeyActor for Cart {
-    type Request = Option<u64>;
-    type Reply = Items;
-    type Memory = Items;
-    const NAME: &'static str = "cart";
-    const IDLE: Duration = Duration::from_secs(3_600);
-
-    fn message(item: Option<u64>, reply: RpcReplyPort<Items>) -> Add {
-        Add(item, reply)
-    }
-
-    fn hand_over(reply: RpcReplyPort<Items>) -> Option<Add> {
-        Some(Add(None, reply))
+        self.0.clone()
     }
 }
 
@@ -137,7 +104,7 @@ pub(super) fn application(script: &Script) -> Application {
 
 fn setup(node: NodeBuilder) -> NodeBuilder {
     let load = |(), _| async { Env::current().store().row::<()>("price").await.map(|row| Some(row.version)) };
-    node.cache(&Cache::builder("price").ttl(Duration::MAX).loader(load)).actor(|| Cart).hosting(false)
+    node.cache(&Cache::builder("price").ttl(Duration::MAX).loader(load)).in_memory::<Cart>().hosting(false)
 }
 
 async fn start(client: &Client, env: &Env, expected: Expected) {
@@ -227,7 +194,7 @@ async fn check(client: &Client, env: &Env, drill: Drill) {
 }
 
 async fn ask(client: &Client, cart: u32, item: Option<u64>) -> anyhow::Result<Items> {
-    Ok(client.actor::<Cart>(&Key::new(cart.to_string())?).ask(item).await?)
+    Ok(Cart::at(client, &cart).add(item).await?)
 }
 
 fn demand(env: &Env, holds: bool, failure: &str) {

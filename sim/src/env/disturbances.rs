@@ -42,6 +42,8 @@ pub(crate) enum Disturbance {
     Deployment,
     /// The machine with this number is paused, stopping or off.
     Machine(usize),
+    /// The machine with this number counts some member as dead.
+    Suspicion(usize),
     /// The reader has rightly declared the writer dead, and has not met it since, for example because they are paused in turn. Neither
     /// can tell that from a partition.
     Estranged {

@@ -36,6 +36,9 @@ impl Run {
             if !machine.is_well() {
                 present.push(Disturbance::Machine(number));
             }
+            if self.cluster.machines.iter().any(|other| machine.sees_dead(other)) {
+                present.push(Disturbance::Suspicion(number));
+            }
             if (machine.started().is_some() && !machine.is_serving()) || machine.announces(Member::is_aside) {
                 present.push(Disturbance::Members);
             }

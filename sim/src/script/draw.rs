@@ -21,6 +21,7 @@ mod power;
 mod sick;
 mod situations;
 pub(super) mod staged;
+mod stalls;
 mod subjects;
 mod surroundings;
 mod upstream;

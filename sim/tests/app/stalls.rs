@@ -11,7 +11,7 @@ use datad_sim::{App, Env, Script};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{at, passes, passes_with_seed};
+use super::{at, passes};
 
 const COUNTERS: u64 = 20;
 const ROWS: u64 = 40;
@@ -58,6 +58,10 @@ struct Loads(u64);
 /// The value of every row.
 #[derive(Default)]
 struct Version(u64);
+
+/// The latest version whose invalidation has returned.
+#[derive(Default)]
+struct Invalidated(u64);
 
 fn setup(node: NodeBuilder, _: Env) -> NodeBuilder {
     let load = |_: u64, _| async {
@@ -157,47 +161,119 @@ fn a_stalling_member_hands_over_its_actors_and_comes_back_without_old_values() {
 }
 
 #[test]
-fn a_member_that_cannot_keep_a_connection_counts_as_paused() {
+fn a_member_that_hardly_runs_loses_no_state() {
     passes(pods(70, 0, &slow("n3", 1_000, 10..70)).workload(async |client, env| {
         at(&env, 6).await;
         read_all(&client).await;
         if env.machine() == 0 {
             add_to_all(&client, 1).await;
             at(&env, 45).await;
-            let sums = add_to_all(&client, 0).await;
-            assert_eq!(client.actor_state_losses() > 0, sums.contains(&0));
+            assert_eq!(add_to_all(&client, 0).await, [1; COUNTERS as usize]);
             assert_undisturbed(&client, &env, 68).await;
+            assert_eq!(client.actor_state_losses(), 0);
+            env.reach("done");
+        }
+    }));
+}
+
+fn pauses(node: &str, seconds: u64, starts: impl Iterator<Item = u64>) -> String {
+    let pause = |at| format!("{{ at = '{at}s', for = '{seconds}s', kind = 'pause', node = '{node}' }}");
+    Vec::from_iter(starts.map(pause)).join(", ")
+}
+
+#[test]
+fn members_that_are_paused_in_turn_lose_no_state() {
+    let faults = [pauses("n2", 2, (10..50).step_by(4)), pauses("n3", 2, (12..50).step_by(4))].join(", ");
+    passes(pods(60, 0, &faults).workload(async |client, env| {
+        if env.machine() == 0 {
+            at(&env, 6).await;
+            for sum in 1..=4 {
+                assert_eq!(add_to_all(&client, 1).await, [sum; COUNTERS as usize]);
+                at(&env, 6 + 15 * sum.min(3)).await;
+            }
+            assert_eq!(client.actor_state_losses(), 0);
             env.reach("done");
         }
     }));
 }
 
 #[test]
-fn a_member_that_has_lost_its_peers_in_stalls_trusts_neither_its_values_nor_its_invalidations() {
-    // With some seeds, it still hears its peers at second 36.
-    passes_with_seed(
-        2,
-        pods(50, 0, &slow("n3", 3_000, 10..46)).workload(async |client, env| {
-            at(&env, 6).await;
-            read_all(&client).await;
-            at(&env, 24).await;
+fn a_member_that_runs_too_rarely_for_a_connection_is_awaited() {
+    for every_ms in [4_000, 5_000] {
+        passes(pods(90, 0, &slow("n3", every_ms, 10..80)).workload(async |client, env| {
             if env.machine() == 0 {
-                change_rows(&env);
-                rows(&client).invalidate(&0).await.unwrap();
-            }
-            if env.machine() == 2 {
-                at(&env, 36).await;
-                assert_eq!(client.view().alive().count(), 1);
-                let invalidation = async {
-                    rows(&client).invalidate(&1).await.unwrap();
-                    assert!(env.elapsed().as_secs() >= 46);
-                };
-                let (value, ()) = tokio::join!(read(&client, 0), invalidation);
-                assert_eq!(value, 1);
+                at(&env, 6).await;
+                add_to_all(&client, 1).await;
+                at(&env, 35).await;
+                assert_eq!(add_to_all(&client, 0).await, [1; COUNTERS as usize]);
                 env.reach("done");
             }
-        }),
-    );
+        }));
+    }
+}
+
+#[test]
+fn a_member_that_stalls_periodically_steps_aside() {
+    passes(pods(85, 0, &pauses("n3", 5, (10..80).step_by(16))).workload(async |client, env| {
+        at(&env, 6).await;
+        read_all(&client).await;
+        if env.machine() == 0 {
+            add_to_all(&client, 1).await;
+            at(&env, 55).await;
+            assert_undisturbed(&client, &env, 82).await;
+            assert_eq!(add_to_all(&client, 0).await, [1; COUNTERS as usize]);
+            env.reach("done");
+        }
+    }));
+}
+
+#[test]
+fn slow_members_do_not_invalidate_without_one_that_was_aside() {
+    let faults = [pauses("n3", 1, (8..15).step_by(3)), slow("n1", 2_000, 22..55), slow("n2", 2_000, 22..55)];
+    passes(pods(65, 0, &faults.join(", ")).workload(async |client, env| {
+        at(&env, 22).await;
+        while env.elapsed().as_secs() < 60 {
+            sleep(Duration::from_millis(200)).await;
+            if env.machine() == 0 {
+                change_rows(&env);
+                if rows(&client).invalidate(&0).await.is_ok() {
+                    let version = env.record(|version: &mut Version| version.0);
+                    env.record(|invalidated: &mut Invalidated| invalidated.0 = version);
+                }
+            } else if env.machine() == 2 {
+                let least = env.record(|invalidated: &mut Invalidated| invalidated.0);
+                assert!(read(&client, 0).await >= least);
+                if least > 0 {
+                    env.reach("done");
+                }
+            }
+        }
+    }));
+}
+
+#[test]
+fn a_member_that_has_lost_its_peers_in_stalls_trusts_neither_its_values_nor_its_invalidations() {
+    let cut = "{ at = '10s', for = '36s', kind = 'cut', from = ['n3'], to = ['n1', 'n2'] }";
+    passes(pods(50, 0, &format!("{}, {cut}", slow("n3", 1_000, 10..46))).workload(async |client, env| {
+        at(&env, 6).await;
+        read_all(&client).await;
+        at(&env, 24).await;
+        if env.machine() == 0 {
+            change_rows(&env);
+            rows(&client).invalidate(&0).await.unwrap();
+        }
+        if env.machine() == 2 {
+            at(&env, 36).await;
+            assert_eq!(client.view().alive().count(), 1);
+            let invalidation = async {
+                rows(&client).invalidate(&1).await.unwrap();
+                assert!(env.elapsed().as_secs() >= 46);
+            };
+            let (value, ()) = tokio::join!(read(&client, 0), invalidation);
+            assert_eq!(value, 1);
+            env.reach("done");
+        }
+    }));
 }
 
 #[test]

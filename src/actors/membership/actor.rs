@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
+use chitchat::{
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
+};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use tokio::sync::{mpsc, oneshot};
@@ -30,8 +32,8 @@ use super::{
 use crate::{
     config::Profile,
     core::membership::{
-        AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, Stalls, Substitute,
-        Suspicions, UNLISTED_MAX, heartbeat_interval_max,
+        AdvertisedState, Detection, GONE_GRACE, LocalHealth, MemberState, NodeInfo, Observation, RunningTime, Stalls,
+        Substitute, Suspicions, UNLISTED_MAX, heartbeat_interval_max,
     },
     key::NodeName,
     net::Net,
@@ -67,6 +69,7 @@ pub(crate) struct State {
     health: LocalHealth,
     stalls: Stalls,
     suspicions: Suspicions,
+    running_time: RunningTime,
 }
 
 impl Actor for Membership {
@@ -86,6 +89,7 @@ impl Actor for Membership {
         let health = LocalHealth::new(parts.context.uptime(), interval);
         let stalls = Stalls::new(profile);
         let suspicions = Suspicions::default();
+        let running_time = RunningTime::new(parts.context.uptime(), profile);
         myself.send_after(interval, || Message::Tick);
         let rng = parts.context.rng();
         let local_view = LocalView::new(parts, incarnation, facts, mark);
@@ -104,6 +108,7 @@ impl Actor for Membership {
             health,
             stalls,
             suspicions,
+            running_time,
         };
         state.poll().await;
         Ok(state)
@@ -216,14 +221,13 @@ impl State {
         self.health.start_round(now, gossip.load_shedder.unused_quota());
         gossip.load_shedder.set_quota(self.health.quota());
         let seconds = self.health.grace(now).as_millis().div_ceil(1000);
-        self.chitchat
-            .with_chitchat(|chitchat| {
-                let own = chitchat.self_node_state();
-                if seconds > 0 || own.contains_key(GRACE_KEY) {
-                    own.set(GRACE_KEY, seconds);
-                }
-            })
-            .await;
+        self.with_chitchat(|chitchat| {
+            let own = chitchat.self_node_state();
+            if seconds > 0 || own.contains_key(GRACE_KEY) {
+                own.set(GRACE_KEY, seconds);
+            }
+        })
+        .await;
     }
 
     /// Lets a node with actors or caches step aside, or come back.
@@ -233,7 +237,7 @@ impl State {
             return;
         }
         let was_aside = self.stalls.is_aside();
-        self.stalls.start_round(now, self.health.has_stalled(now), || Substitute::in_view(&lookup.view.load()));
+        self.stalls.start_round(now, self.health.stall(now), || Substitute::in_view(&lookup.view.load()));
         context.services.absences().set_stalls(self.stalls.count(), self.stalls.is_aside());
         let quiet_period = self.stalls.quiet_period();
         match (was_aside, self.stalls.is_aside()) {
@@ -302,36 +306,47 @@ impl State {
         });
     }
 
+    /// Runs `work` under chitchat's lock, without queueing for that. Two tasks that queue hand it back and forth, and on a busy node
+    /// chitchat would get to one message in each turn.
+    async fn with_chitchat<T>(&self, work: impl FnOnce(&mut Chitchat) -> T) -> T {
+        let chitchat = self.chitchat.chitchat();
+        loop {
+            if let Ok(mut chitchat) = chitchat.try_lock() {
+                return work(&mut chitchat);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
     async fn gossip_facts(&self) {
         let pairs = self.local_view.facts.to_pairs();
-        self.chitchat
-            .with_chitchat(|chitchat| {
-                let own = chitchat.self_node_state();
-                for (key, value) in &pairs {
-                    own.set(key, value);
-                }
-            })
-            .await;
+        self.with_chitchat(|chitchat| {
+            let own = chitchat.self_node_state();
+            for (key, value) in &pairs {
+                own.set(key, value);
+            }
+        })
+        .await;
     }
 
     /// Observes the members as gossip shows them now.
     async fn poll(&mut self) {
         let detections = self.detections().await;
-        let observations = self.suspicions.review(self.local_view.parts.context.uptime(), detections);
+        let now = self.running_time.at(self.local_view.parts.context.uptime());
+        let observations = self.suspicions.review(now, detections);
         self.local_view.take_in(observations);
     }
 
     async fn detections(&self) -> Vec<Detection> {
-        self.chitchat
-            .with_chitchat(|chitchat| {
-                let silent = chitchat.scheduled_for_deletion_nodes().count();
-                let told = chitchat.node_states().len().saturating_sub(silent);
-                self.local_view.parts.gossip.identities.store(told, Ordering::Relaxed);
-                let live: BTreeSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
-                let states = chitchat.node_states().iter();
-                states.filter_map(|(id, state)| self.detection(id, state, live.contains(id))).collect()
-            })
-            .await
+        self.with_chitchat(|chitchat| {
+            let silent = chitchat.scheduled_for_deletion_nodes().count();
+            let told = chitchat.node_states().len().saturating_sub(silent);
+            self.local_view.parts.gossip.identities.store(told, Ordering::Relaxed);
+            let live: BTreeSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
+            let states = chitchat.node_states().iter();
+            states.filter_map(|(id, state)| self.detection(id, state, live.contains(id))).collect()
+        })
+        .await
     }
 
     fn detection(&self, id: &ChitchatId, state: &NodeState, alive: bool) -> Option<Detection> {

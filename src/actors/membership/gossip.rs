@@ -26,7 +26,7 @@ use tokio::{
 use tracing::{debug, error};
 
 use super::{Parts, identities::Identities};
-use crate::{key::NodeName, net::wire::GOSSIP_BYTES_MAX};
+use crate::{core::membership::Pacing, key::NodeName, net::wire::GOSSIP_BYTES_MAX};
 
 /// Messages that wait to be read; the next round replaces old information anyway.
 const INBOX_MAX: usize = 256;
@@ -70,7 +70,8 @@ impl Transport for QuicTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let parts = self.parts.lock().await.take();
         let (inbox, identities) = parts.ok_or_else(|| anyhow::anyhow!("the transport opens once"))?;
-        Ok(Box::new(QuicSocket { node: self.node.clone(), inbox, identities, origin: Instant::now() }))
+        let pacing = Pacing::new(self.node.context.config.profile.gossip_interval);
+        Ok(Box::new(QuicSocket { node: self.node.clone(), inbox, identities, pacing, origin: Instant::now() }))
     }
 }
 
@@ -78,19 +79,26 @@ struct QuicSocket {
     node: Arc<Parts>,
     inbox: mpsc::Receiver<Gossip>,
     identities: SharedIdentities,
+    pacing: Pacing,
     origin: Instant,
 }
 
 #[async_trait]
 impl Socket for QuicSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        let is_opening = matches!(message, ChitchatMessage::Syn { .. });
+        if !self.node.peers.net.is_connected(to) {
+            self.pacing.reset(to);
+        } else if is_opening && !self.pacing.admit(self.origin.elapsed(), to) {
+            return Ok(());
+        }
         let mut bytes = Vec::with_capacity(message.serialized_len());
         message.serialize(&mut bytes);
         if bytes.len() > GOSSIP_BYTES_MAX {
             error!(bytes = bytes.len(), "dropping an oversized gossip message");
             return Ok(());
         }
-        let is_for_anyone = !matches!(message, ChitchatMessage::Syn { .. }) || take_seed(&self.node, to);
+        let is_for_anyone = !is_opening || take_seed(&self.node, to);
         let gossiped = if is_for_anyone { Vec::new() } else { self.identities.lock().names_at(to) };
         let node = self.node.clone();
         self.node.peers.net.gossip(to, bytes.into(), move |name| {
@@ -108,7 +116,12 @@ impl Socket for QuicSocket {
                 continue;
             };
             match ChitchatMessage::deserialize(&mut sifted.as_slice()) {
-                Ok(message) => return Ok((from, message)),
+                Ok(message) => {
+                    if matches!(message, ChitchatMessage::SynAck { .. }) {
+                        self.pacing.reset(from);
+                    }
+                    return Ok((from, message));
+                }
                 Err(error) => debug!(%from, %error, "malformed gossip dropped"),
             }
         }

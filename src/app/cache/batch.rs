@@ -151,13 +151,18 @@ impl Local {
     }
 
     async fn load_for(&self, loader: &Loader, queue: Queue<Loaded>) {
+        let slot = self.await_slot(&Vec::from_iter(queue.iter().map(|(get, _)| get.clone()))).await;
         // A key is here twice if it was invalidated between two mentions.
         let mut by_id = BTreeMap::new();
-        for (get, sender) in queue {
+        for (get, sender) in queue.into_iter().filter(|(_, sender)| !sender.is_closed()) {
             by_id.entry(get.id.clone()).or_insert((get, Vec::new())).1.push(sender);
         }
         let (gets, senders): (Vec<_>, Vec<_>) = by_id.into_values().unzip();
-        let results = self.run_loader(loader, &gets).await;
+        let results = match slot {
+            Ok(_) if gets.is_empty() => return,
+            Ok(slot) => self.run_loader(loader, &gets, slot).await,
+            Err(error) => vec![Some(Err(error)); gets.len()],
+        };
         let answers = gets.iter().zip(results).zip(senders).map(|((get, loaded), senders)| async move {
             let loaded = match loaded {
                 Some(loaded) => loaded,

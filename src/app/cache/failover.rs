@@ -15,12 +15,10 @@ use super::{
     local::{Loaded, Local, Retries, ring_key},
     messages::{Found, Get, Purpose},
 };
+use crate::util::counted::Counted;
 
 /// How often a node may try all its peers for free, to find out whether the database is back for them.
 const FREE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// A retry in progress.
-struct Running<'a>(&'a Retries);
 
 impl Local {
     /// Loads a value here or at another node. If that fails, the error is that of this node's loader.
@@ -82,15 +80,14 @@ impl Local {
 
 impl Retries {
     /// Takes a token. If there is none, it waits for the running retries to earn one, unless the latest has failed.
-    async fn admit(&self) -> Option<Running<'_>> {
+    async fn admit(&self) -> Option<Counted<'_>> {
         self.budget.deposit();
         let _turn = self.turn.lock().await;
         let mut running = self.running.subscribe();
         loop {
             let others = *running.borrow_and_update();
             if self.budget.withdraw(Duration::ZERO) || self.take_free_token() {
-                self.running.send_modify(|count| *count += 1);
-                return Some(Running(self));
+                return Some(Counted::new(&self.running));
             }
             if others == 0 || self.has_failed.load(Relaxed) {
                 return None;
@@ -106,11 +103,5 @@ impl Retries {
             *last = Some(Instant::now());
         }
         is_due
-    }
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        self.0.running.send_modify(|count| *count -= 1);
     }
 }

@@ -3,17 +3,19 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     batch::Batch,
+    demand::Concern,
     entry::Entry,
     error::CacheError,
     local::{Loaded, Local, Stage, ring_key},
     messages::{Found, Get, Peek, Purpose},
     store::Ticket,
 };
-use crate::{app::common::deadlock, core::app::Participant};
+use crate::{app::common::deadlock, core::app::Participant, util::trace};
+use tracing::Instrument;
 
 /// For whom a node looks for a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,14 +107,22 @@ impl Local {
         }
     }
 
-    /// Finds the value on behalf of the cluster, even if the caller is cancelled. A batch already has a task of its own.
+    /// Finds the value on behalf of the cluster, even if the caller is cancelled, unless its load then waits for a slot.
+    /// A batch already has a task of its own.
     async fn lead(self: &Arc<Self>, get: &Get, batch: Option<&Batch>) -> Loaded {
+        let leading = self.demands.add(&get.id, Concern::Lead);
         if batch.is_some() {
             return self.join_lead(get, batch).await;
         }
         let local = self.clone();
         let get = get.clone();
-        self.detached(async move { local.join_lead(&get, None).await }.boxed()).await
+        let (reader, loaded) = oneshot::channel();
+        let lead = async move {
+            let _leading = leading;
+            local.demands.search(&get.id, reader, local.join_lead(&get, None)).await;
+        };
+        self.shared().context.spawn(lead.boxed().instrument(trace::current()));
+        loaded.await.unwrap_or_else(|_| Err(self.not_running()))
     }
 
     async fn join_lead(&self, get: &Get, batch: Option<&Batch>) -> Loaded {

@@ -66,7 +66,8 @@ impl Local {
         loop {
             let (group, is_in_doubt) = {
                 let (group, standing) = self.renew();
-                (group, standing.is_in_doubt())
+                let is_in_doubt = standing.is_in_doubt(&group);
+                (group, is_in_doubt)
             };
             let result = if is_in_doubt {
                 Err("this node to reach its cluster again after a stall".to_owned())
@@ -129,7 +130,8 @@ impl Local {
 
     pub(super) async fn on_invalidate(self: Arc<Self>, _: Key, call: Invalidate) -> bool {
         let (group, mut standing) = self.renew();
-        let mut counts = call.group == group.digest && standing.keeps_promises(&group);
+        let mut counts =
+            call.group == group.digest && standing.registration.keeps_promises(&group) && !standing.is_in_doubt(&group);
         // The calls of one invalidation share its nonce, and each needs a block of its own.
         let nonce_of_all = call.nonce ^ SipHasher13::new().hash(&call.id);
         let mut ids = call.more;

@@ -18,10 +18,7 @@ use super::{
 };
 use crate::{
     app::common::Retry,
-    core::{
-        app::{Access, Group, Invalidated, Participant, Replay, Standing},
-        membership::Absence,
-    },
+    core::app::{Access, Group, Invalidated, Participant, Renewal, Replay, Standing},
     key::Key,
 };
 
@@ -65,13 +62,13 @@ impl Local {
         let context = &self.shared().context;
         let began = context.began();
         let registered_until = self.shared().lifecycle.registered_until.load().map(|until| until - began);
-        let until = standing.renew(context.uptime(), &group, registered_until);
-        if standing.take_outdated_values() {
+        let Renewal { until, has_returned } = standing.renew(context.uptime(), &group, registered_until);
+        if has_returned {
             self.store.remove(&Invalidated::All);
         }
         let label = if standing.is_complete(&group) { group.digest } else { NO_GROUP };
         self.lease.store(until.map(|until| Arc::new(Lease { view: group.view.clone(), until: began + until, label })));
-        self.home.announce_absence(&self.id, standing.is_absent(&group).then_some(Absence::Clean));
+        self.home.announce_absence(&self.id, standing.is_absent(&group));
         (group, standing)
     }
 
@@ -88,10 +85,10 @@ impl Local {
     pub(super) async fn verify_peers(self: &Arc<Self>) {
         let mut views = self.shared().lookup.view.subscribe();
         loop {
-            if self.renew().1.is_unregistered() {
+            if self.renew().1.registration.has_expired() {
                 self.confirm_group().await;
             } else {
-                let peers = self.renew().1.coherence.unverified().0.clone();
+                let peers = self.renew().1.awaited();
                 join_all(peers.iter().map(|peer| self.verify(peer, None))).await;
             }
             let _ = timeout(self.shared().context.config.profile.gossip_interval, views.changed()).await;
@@ -105,7 +102,7 @@ impl Local {
         let until = self.shared().context.uptime() + promise;
         let replies = join_all(group.peers().map(|peer| self.verify(peer, Some(promise)))).await;
         if !replies.is_empty() && replies.iter().all(Option::is_some) {
-            self.renew().1.confirm(&group, until);
+            self.renew().1.registration.confirm(&group, until);
         }
     }
 
@@ -135,7 +132,9 @@ impl Local {
                 return None;
             }
             if let Some(length) = compare.promise {
-                standing.promise(compare.from.clone(), length);
+                standing
+                    .registration
+                    .promise(compare.from.clone(), self.shared().context.uptime().saturating_add(length));
             }
             standing.coherence.missed_by(&compare.from)
         };

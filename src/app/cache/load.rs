@@ -1,6 +1,9 @@
 //! Runs the application's loaders on this node.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::FutureExt;
 use tokio::time::timeout;
@@ -8,13 +11,14 @@ use tracing::{Instrument, debug, error, error_span, field::Empty, warn};
 
 use super::{
     codec::Value,
+    demand::Concern,
     entry::Entry,
     error::CacheError,
     key::key_text,
     local::{Loaded, Local},
     messages::Get,
     settings::{Answer, LoadContext, Loader},
-    slots,
+    slots::{self, Slot},
 };
 use crate::{
     app::common::{deadlock::Task, is_panic, isolated},
@@ -27,18 +31,35 @@ struct Running<'a>(&'a Local, u64);
 
 impl Local {
     pub(super) async fn load_one(&self, get: &Get) -> Loaded {
-        let mut results = self.run_loader(&self.loaders.single, std::slice::from_ref(get)).await;
-        results.remove(0).expect("only a batch loader leaves a key open")
+        let load = async {
+            let slot = self.await_slot(std::slice::from_ref(get)).await?;
+            let mut results = self.run_loader(&self.loaders.single, std::slice::from_ref(get), slot).await;
+            results.remove(0).expect("only a batch loader leaves a key open")
+        };
+        match self.settings.max_concurrent_loads {
+            Some(_) => self.limited_loads.join_next(&get.id, load).await,
+            None => load.await,
+        }
+    }
+
+    /// Waits until one more loader may run.
+    pub(super) async fn await_slot(&self, gets: &[Get]) -> Result<Option<Arc<Slot>>, CacheError> {
+        let queued = Vec::from_iter(gets.iter().filter_map(|get| self.demands.add(&get.id, Concern::Queued)));
+        timeout(self.shared().context.config.request_timeout, self.slots.acquire(&queued)).await.map_err(|_| {
+            let reason = format!("timed out waiting for one of max_concurrent_loads {}", self.subject(&gets[0]));
+            self.failure(&gets[0], 0, reason)
+        })
     }
 
     /// Calls `loader` once, and returns a result for each of `gets`, unless its answer is [unknown](Answer::Unknown).
-    pub(super) async fn run_loader(&self, loader: &Loader, gets: &[Get]) -> Vec<Option<Loaded>> {
+    pub(super) async fn run_loader(
+        &self,
+        loader: &Loader,
+        gets: &[Get],
+        slot: Option<Arc<Slot>>,
+    ) -> Vec<Option<Loaded>> {
         let shared = self.shared();
         let request_timeout = shared.context.config.request_timeout;
-        let Ok(slot) = timeout(request_timeout, self.slots.acquire()).await else {
-            let reason = format!("timed out waiting for one of max_concurrent_loads {}", self.subject(&gets[0]));
-            return vec![Some(Err(self.failure(&gets[0], 0, reason))); gets.len()];
-        };
         let number = self.counts.loads.fetch_add(gets.len() as u64, Relaxed);
         self.loads().running.insert(number, (shared.context.uptime(), gets[0].key.clone()));
         let _running = Running(self, number);

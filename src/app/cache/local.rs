@@ -22,6 +22,7 @@ use tracing::{Instrument, debug, warn};
 
 use super::{
     codec::{Value, ValueCodec},
+    demand::Demands,
     entry::Entry,
     error::CacheError,
     settings::{Loaders, Settings},
@@ -47,6 +48,8 @@ use crate::{
 /// The log of the keys that absent members have missed takes an eighth of `max_bytes`, within these bounds. A replay is one reply.
 const LOG_BYTES_MIN: u64 = 256 << 10;
 const LOG_BYTES_MAX: u64 = 8 << 20;
+/// More than one, so that a slow load from before an invalidation does not delay the next.
+const SLOTS_PER_KEY: usize = 2;
 
 pub(super) type Loaded = Result<Entry, CacheError>;
 
@@ -56,6 +59,7 @@ pub(super) struct Local {
     pub(super) loaders: Loaders,
     pub(super) codec: ValueCodec,
     pub(super) slots: Slots,
+    pub(super) demands: Demands,
     pub(super) retries: Retries,
     pub(super) counts: Counts,
     loads: Mutex<Loads>,
@@ -64,6 +68,8 @@ pub(super) struct Local {
     pub(super) store: Store,
     /// The misses in progress, by the serial of their ticket.
     pub(super) flights: SingleFlight<(u64, Stage), Loaded>,
+    /// The loads within `max_concurrent_loads`, by key. Each invalidation causes another, so one key could take all slots.
+    pub(super) limited_loads: SingleFlight<Bytes, Loaded>,
     pub(super) lease: ArcSwapOption<Lease>,
     pub(super) standing: Mutex<Standing>,
     group: CurrentGroup,
@@ -138,9 +144,11 @@ impl Local {
             store: Store::new(settings.max_bytes, settings.stale_if_error, home.shared.context.rng().random()),
             group: CurrentGroup::new(&home.shared, settings.id()),
             flights: SingleFlight::default(),
+            limited_loads: SingleFlight::with_concurrency(SLOTS_PER_KEY),
             lease: ArcSwapOption::empty(),
             standing: Mutex::new(standing),
             slots: Slots::new(settings.max_concurrent_loads),
+            demands: Demands::new(settings.max_concurrent_loads.is_some()),
             retries: Retries {
                 budget: RetryBudget::earned(),
                 has_failed: AtomicBool::new(false),

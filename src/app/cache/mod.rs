@@ -18,7 +18,7 @@
 //! | `read` | what a reader gets, and how long it waits |
 //! | `find` | a miss, from the caller to the leader |
 //! | `batch` | combines the calls and loads of many misses |
-//! | `load`, `slots` | runs the loaders, within their limit |
+//! | `load`, `slots`, `demand` | runs the loaders, within their limit, and only for those who wait |
 //! | `failover` | repeats a failed load at other nodes |
 //! | `transfer` | values between nodes whose types may differ |
 //! | `replicate`, `repair` | copies to a key's owners: after a load, and when the owners change |
@@ -32,6 +32,7 @@ mod batch;
 mod bounds;
 mod builder;
 mod codec;
+mod demand;
 mod entries;
 mod entry;
 mod error;

@@ -19,6 +19,7 @@ use tracing::{Instrument, field::Empty};
 use super::{
     batch::Batch,
     codec::Value,
+    demand::{Concern, Interest},
     entry::Entry,
     error::CacheError,
     find::{Role, satisfies},
@@ -120,8 +121,11 @@ impl Local {
                 drop(self.spawn_search(self.refresh_of(get), Role::Caller, Some(reload)));
                 Ok(entry)
             }
-            Plan::Find(Search { stale_after: None, .. }) => self.find(get, role, None).await,
             Plan::Find(Search { stale_after, reload }) => {
+                let _interest = self.interest_in(get);
+                if stale_after.is_none() {
+                    return self.find(get, role, None).await;
+                }
                 self.wait(get, stale_after, self.spawn_search(get.clone(), role, reload)).boxed().await
             }
         }
@@ -157,7 +161,8 @@ impl Local {
                 Plan::Find(Search { stale_after, reload }) => {
                     let (sender, result) = oneshot::channel();
                     searches.push(self.clone().search(get.clone(), role, reload, Some(batch.clone()), sender));
-                    reads.push(self.wait(get, stale_after, result).boxed());
+                    let interest = self.interest_in(get);
+                    reads.push(self.wait(get, stale_after, result).inspect(|_| drop(interest)).boxed());
                 }
             }
         }
@@ -207,6 +212,12 @@ impl Local {
         Plan::Serve(entry)
     }
 
+    /// Counts a reader that waits. A peer's refresh has none.
+    fn interest_in(&self, get: &Get) -> Option<Interest> {
+        let is_refresh = matches!(get.purpose, Purpose::Refresh(_));
+        self.demands.add(&get.id, if is_refresh { Concern::Upkeep } else { Concern::Read })
+    }
+
     fn refresh_of(&self, get: &Get) -> Get {
         Get { purpose: Purpose::Refresh(self.settings.refresh_after), ..get.clone() }
     }
@@ -232,7 +243,7 @@ impl Local {
         result
     }
 
-    /// Finds a value, whether or not the reader still waits.
+    /// Finds a value. A refresh or a reload goes on without its reader.
     async fn search(
         self: Arc<Self>,
         get: Get,
@@ -241,11 +252,14 @@ impl Local {
         batch: Option<Arc<Batch>>,
         reader: oneshot::Sender<Loaded>,
     ) {
-        let loaded = self.find(&get, role, batch.as_deref()).await;
-        if let Some(reload) = reload {
-            lock(&reload).ended(self.shared().context.uptime(), loaded.as_ref().is_ok_and(|entry| !entry.is_fallback));
-        }
-        let _ = reader.send(loaded);
+        let _upkeep = reload.as_ref().and_then(|_| self.demands.add(&get.id, Concern::Upkeep));
+        let found = self.find(&get, role, batch.as_deref()).inspect(|loaded| {
+            if let Some(reload) = reload {
+                let has_succeeded = loaded.as_ref().is_ok_and(|entry| !entry.is_fallback);
+                lock(&reload).ended(self.shared().context.uptime(), has_succeeded);
+            }
+        });
+        self.demands.search(&get.id, reader, found).await;
     }
 
     /// Waits for the result of a search, or for the time at which a stale value will do.

@@ -1,14 +1,28 @@
-//! The limit on concurrent loads. A loader gives up its slot while it reads a cache, because that read may need one too.
+//! The limit on concurrent loads. Those with a reader get their slots first, in the [order](crate::core::app::turns) of an actor's calls.
+//!
+//! A loader gives up its slot while it reads a cache, because that read may need one too.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use futures::future::{FutureExt, join_all, select_all};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::demand::Interest;
+use crate::{app::common::turns::Turns, core::app::turns::Waiter, util::counted::Counted};
 
 tokio::task_local! {
     static CURRENT: Option<Arc<Slot>>;
 }
 
-pub(super) struct Slots(Option<Arc<Semaphore>>);
+pub(super) struct Slots {
+    semaphore: Option<Arc<Semaphore>>,
+    /// The number of queued loads that have a reader.
+    awaited: watch::Sender<usize>,
+    /// Their queue.
+    foreground: Arc<Turns<()>>,
+    /// The queue of the other loads.
+    background: tokio::sync::Mutex<()>,
+}
 
 /// The right to run one loader.
 pub(super) struct Slot {
@@ -26,14 +40,61 @@ struct Reading<'a>(&'a Slot);
 
 impl Slots {
     pub(super) fn new(limit: Option<usize>) -> Self {
-        Self(limit.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)))))
+        let semaphore = limit.map(|limit| Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))));
+        Self {
+            semaphore,
+            awaited: watch::Sender::default(),
+            foreground: Turns::new(()),
+            background: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Waits for a slot. Returns `None` if there is no limit.
-    pub(super) async fn acquire(&self) -> Option<Arc<Slot>> {
-        let semaphore = self.0.clone()?;
-        let permit = semaphore.clone().acquire_owned().await.ok();
+    /// Waits for a slot for the load of these keys. Returns `None` if there is no limit.
+    pub(super) async fn acquire(&self, keys: &[Interest]) -> Option<Arc<Slot>> {
+        let semaphore = self.semaphore.clone()?;
+        let permit = loop {
+            let is_read = keys.iter().any(Interest::is_read);
+            tokio::select! {
+                biased;
+                permit = self.acquire_first(&semaphore), if is_read => break permit,
+                permit = self.acquire_last(&semaphore), if !is_read => break permit,
+                () = until_read(keys, !is_read) => {}
+            }
+        };
         Some(Arc::new(Slot { semaphore, state: Mutex::new(State { permit, reads: 0 }) }))
+    }
+
+    async fn acquire_first(&self, semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+        let _queued = Counted::new(&self.awaited);
+        let mut turn = self.foreground.take(Waiter::Call).await;
+        let permit = semaphore.clone().acquire_owned().await.ok();
+        turn.begin();
+        permit
+    }
+
+    async fn acquire_last(&self, semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+        let _turn = self.background.lock().await;
+        let mut awaited = self.awaited.subscribe();
+        loop {
+            awaited.wait_for(|count| *count == 0).await.ok()?;
+            tokio::select! {
+                biased;
+                _ = awaited.changed() => {}
+                permit = semaphore.clone().acquire_owned() => return permit.ok(),
+            }
+        }
+    }
+}
+
+/// Completes when any of `keys` has a reader, or when none has.
+async fn until_read(keys: &[Interest], is_read: bool) {
+    while keys.iter().any(Interest::is_read) != is_read {
+        let changes = keys.iter().map(|key| key.until_read(is_read).boxed());
+        if is_read {
+            select_all(changes).await;
+        } else {
+            join_all(changes).await;
+        }
     }
 }
 

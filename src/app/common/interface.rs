@@ -8,10 +8,7 @@ use ractor::ActorCell;
 use super::deadlock;
 use crate::{
     config::ConfigError,
-    core::{
-        app::Group,
-        membership::{Absence, ServiceId},
-    },
+    core::{app::Group, membership::ServiceId},
     provider::Handlers,
     runtime::Shared,
 };
@@ -61,22 +58,21 @@ pub(crate) struct StoreSettings {
 
 impl Home {
     /// Begins or ends this node's absence from the group of `service`.
-    pub(crate) fn announce_absence(&self, service: &ServiceId, absence: Option<Absence>) {
-        if self.shared.context.services.absences().set_absence(service, absence) {
+    pub(crate) fn announce_absence(&self, service: &ServiceId, is_absent: bool) {
+        if self.shared.context.services.absences().set_absent(service, is_absent) {
             self.shared.ports.membership.load_changed();
         }
     }
 
-    /// Calls `review` in each round while this node is aside, with a new state for each such time. It never returns.
-    pub(crate) async fn while_aside<T: Default>(&self, review: impl Fn(&mut T)) {
+    /// Calls `review` in each round while this node is aside. It never returns.
+    pub(crate) async fn while_aside(&self, review: impl Fn()) {
         let views = &self.shared.lookup.view;
         let interval = self.shared.context.config.profile.gossip_interval;
         loop {
             views.wait_for(|view| view.is_aside()).await;
             let mut changes = views.subscribe();
-            let mut state = T::default();
             while views.load().is_aside() {
-                review(&mut state);
+                review();
                 let _ = tokio::time::timeout(interval, changes.changed()).await;
             }
         }

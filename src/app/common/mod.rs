@@ -7,6 +7,7 @@
 //! | `isolated` | errors and panics of application code |
 //! | `calls` | typed calls between the participants, on the request path |
 //! | `deadlock` | finds actors and loaders that wait for each other |
+//! | `turns` | the lock at which calls wait for their actor |
 //! | `retry` | the pause between two attempts |
 //! | `meter`, `spans` | the counters of an actor type; traces and log lines |
 //!
@@ -20,6 +21,7 @@ mod isolated;
 pub(crate) mod meter;
 mod retry;
 pub(crate) mod spans;
+pub(crate) mod turns;
 
 #[cfg(feature = "postgres")]
 pub(crate) use self::isolated::describe;

@@ -20,7 +20,10 @@ use crate::{
         key_actors::{Admission, Order, Outcome, Outcomes, Payload},
     },
     client::Barrier,
-    core::app::change::{RowSet, whole_ms},
+    core::app::{
+        change::{RowSet, whole_ms},
+        turns::Waiter,
+    },
     key::Key,
     util::trace,
 };
@@ -43,7 +46,7 @@ struct Arrival {
 }
 
 impl Host {
-    pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order) -> Outcomes {
+    pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order, size_bytes: usize) -> Outcomes {
         let is_read = matches!(order, Order::Read(..));
         let (terms, idempotency_key, request) = match order {
             Order::Call(terms, request) | Order::Read(terms, request) => (terms, None, request),
@@ -69,7 +72,7 @@ impl Host {
                 },
             }
         };
-        intake.answer(key, terms, admission.instrument(span).boxed())
+        intake.answer(key, terms, size_bytes, admission.instrument(span).boxed())
     }
 
     /// Waits for the call's turn, and [starts](super::host::InUse::start) its handler.
@@ -174,11 +177,12 @@ impl Host {
 
     /// Waits until the state is loaded, and `rows` have no unsaved change.
     pub(super) async fn begin_read<'a>(&self, instance: &'a Instance, rows: RowSet) -> Result<Reading<'a>, Refusal> {
+        let waiter = if matches!(rows, RowSet::Queue(_)) { Waiter::Delivery } else { Waiter::Call };
         if let Some(reading) = instance.try_read(&rows) {
             return Ok(reading);
         }
         loop {
-            let last_change = self.take_turn_with_record(instance).await?.last_change.clone();
+            let last_change = self.take_turn_with_record(instance, waiter).await?.last_change.clone();
             if let Some(reading) = instance.try_read(&rows) {
                 return Ok(reading);
             }
@@ -188,14 +192,14 @@ impl Host {
 
     /// Returns the turn of a call, with a state to build on.
     pub(super) async fn prepare(&self, instance: &Instance) -> Result<Turn, Refusal> {
-        let mut turn = self.take_turn_with_record(instance).await?;
+        let mut turn = self.take_turn_with_record(instance, Waiter::Call).await?;
         self.decode_state(instance, &mut turn).await?;
         Ok(turn)
     }
 
     /// Like [`Host::prepare`], but the state may still need [`Host::decode_state`].
-    pub(super) async fn take_turn_with_record(&self, instance: &Instance) -> Result<Turn, Refusal> {
-        instance.moved.run_until_cancelled(self.take_loaded_turn(instance)).await.ok_or(Refusal::Elsewhere)?
+    pub(super) async fn take_turn_with_record(&self, instance: &Instance, waiter: Waiter) -> Result<Turn, Refusal> {
+        instance.moved.run_until_cancelled(self.take_loaded_turn(instance, waiter)).await.ok_or(Refusal::Elsewhere)?
     }
 
     pub(super) async fn decode_state(&self, instance: &Instance, slot: &mut Slot) -> Result<(), Refusal> {
@@ -212,12 +216,13 @@ impl Host {
         }
     }
 
-    async fn take_loaded_turn(&self, instance: &Instance) -> Result<Turn, Refusal> {
-        let mut turn = instance.take_turn().await;
+    async fn take_loaded_turn(&self, instance: &Instance, waiter: Waiter) -> Result<Turn, Refusal> {
+        let mut turn = instance.take_turn(waiter).await;
         if instance.commits().is_next_round_full() {
             let last_change = turn.last_change.clone();
             let _ = last_change.pass().await;
         }
+        turn.begin();
         let current = instance.commits().epoch();
         turn.state.take_if(|(_, epoch)| *epoch != current);
         if (turn.state.is_some() || turn.record.is_some()) && turn.standing == Standing::Current {

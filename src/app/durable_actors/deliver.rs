@@ -32,6 +32,7 @@ use crate::{
         change::{QueueId, RowSet, whole_ms},
         deliveries::{Delivery, Lane, SLOW_AFTER, retry_delay},
         message_tables::{Attempt, QueueHead, StoredMessage},
+        turns::Waiter,
     },
     key::Key,
 };
@@ -146,7 +147,12 @@ impl Host {
 
 impl<'a> Courier<'a> {
     async fn deliver(&mut self) -> End {
-        let reading = match self.host.begin_read(self.instance, RowSet::Queue(self.queue.name.clone())).await {
+        let mut reading = pin!(self.host.begin_read(self.instance, RowSet::Queue(self.queue.name.clone())));
+        let reading = match timeout(SLOW_AFTER, &mut reading).await {
+            Ok(reading) => reading,
+            Err(_) => self.blocked(reading).await,
+        };
+        let reading = match reading {
             Ok(reading) => Ok(reading),
             Err(Refusal::NotApplied(reason)) => Err(reason),
             Err(_) => return End::Idle,
@@ -280,7 +286,7 @@ impl<'a> Courier<'a> {
             return Ok((turn?, Some(permit)));
         }
         drop(permit);
-        let turn = turn.await?;
+        let turn = self.blocked(turn).await?;
         if let Some(permit) = handlers.try_acquire(self.lane_at_host(), 1) {
             return Ok((turn, Some(permit)));
         }
@@ -289,8 +295,17 @@ impl<'a> Courier<'a> {
         Ok((self.await_turn(row).await?, Some(permit)))
     }
 
+    /// Lets another delivery start during a long `wait` for the actor. Only the end of the node cancels that.
+    async fn blocked<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.host.deliveries().set_blocked(self.delivery, true);
+        self.host.start_deliveries();
+        let output = wait.await;
+        self.host.deliveries().set_blocked(self.delivery, false);
+        output
+    }
+
     async fn await_turn(&self, row: &StoredMessage) -> Result<Turn, End> {
-        let turn = self.holding_actor(self.host.take_turn_with_record(self.instance)).await;
+        let turn = self.holding_actor(self.host.take_turn_with_record(self.instance, Waiter::Delivery)).await;
         turn.map_err(|refusal| self.refuse(row, refusal))
     }
 

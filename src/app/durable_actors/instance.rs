@@ -3,18 +3,23 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{reply::Call, state::State, store::StateId};
 use crate::{
-    app::common::meter::Activity,
+    app::common::{
+        meter::Activity,
+        turns::{self, Turns},
+    },
     client::Barrier,
     core::app::{
         change::RowSet,
         commits::{Commits, Epoch, RowRead},
+        turns::Waiter,
     },
     key::Key,
+    util::counted::Counted,
 };
 
 pub(super) struct Instance {
@@ -22,8 +27,8 @@ pub(super) struct Instance {
     pub(super) id: StateId,
     /// Cancelled when the actor belongs elsewhere. The calls that have not started then follow it.
     pub(super) moved: CancellationToken,
-    /// The queue of calls, first come first served.
-    turn: Arc<tokio::sync::Mutex<Slot>>,
+    /// The queue of calls.
+    turns: Arc<Turns<Slot>>,
     pub(super) gates: DeliveryGates,
     pub(super) activity: Arc<Activity>,
     /// The number of calls that wait for their turn.
@@ -41,7 +46,7 @@ pub(super) struct DeliveryGates {
     pub(super) next: tokio::sync::Mutex<()>,
 }
 
-pub(super) type Turn = OwnedMutexGuard<Slot>;
+pub(super) type Turn = turns::Turn<Slot>;
 
 /// What only the call whose turn it is may use.
 pub(super) struct Slot {
@@ -79,9 +84,6 @@ pub(super) struct Reading<'a> {
     pub(super) read: RowRead,
 }
 
-/// A call in the queue.
-struct Waiting<'a>(&'a watch::Sender<usize>);
-
 impl Instance {
     pub(super) fn new(key: Key, id: StateId, idle: Option<Idle>, generation: Option<u64>) -> Self {
         let mut commits = Commits::new();
@@ -103,7 +105,7 @@ impl Instance {
             key,
             id,
             moved: CancellationToken::new(),
-            turn: Arc::new(tokio::sync::Mutex::new(slot)),
+            turns: Turns::new(slot),
             gates: DeliveryGates::default(),
             activity: Arc::default(),
             waiting: watch::Sender::new(0),
@@ -112,14 +114,13 @@ impl Instance {
         }
     }
 
-    /// Waits until the earlier calls have been handled. Cancel safe.
-    pub(super) async fn take_turn(&self) -> Turn {
-        if let Ok(turn) = self.turn.clone().try_lock_owned() {
+    /// Waits until the actor is free for `waiter`. Cancel safe.
+    pub(super) async fn take_turn(&self, waiter: Waiter) -> Turn {
+        if let Some(turn) = self.turns.try_take() {
             return turn;
         }
-        self.waiting.send_modify(|count| *count += 1);
-        let _waiting = Waiting(&self.waiting);
-        self.turn.clone().lock_owned().await
+        let _waiting = Counted::new(&self.waiting);
+        self.turns.take(waiter).await
     }
 
     /// Completes when some call waits for its turn.
@@ -129,7 +130,7 @@ impl Instance {
 
     /// Takes what is worth keeping of an instance without calls, and returns it with its memory.
     pub(super) fn to_idle(&self) -> Option<(Idle, u64)> {
-        let mut slot = self.turn.try_lock().ok()?;
+        let mut slot = self.turns.try_take()?;
         let commits = self.commits();
         let state = slot.state.take_if(|(_, epoch)| commits.is_saved(*epoch)).map(|(state, _)| state);
         let version = commits.version();
@@ -161,11 +162,5 @@ impl Reading<'_> {
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
         self.instance.commits().end_read(&self.read);
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
     }
 }

@@ -24,10 +24,7 @@ use crate::{
         },
         key_actors::Claim,
     },
-    core::{
-        app::{Group, Participant, handoff::Vote},
-        membership::Absence,
-    },
+    core::app::{Group, Participant, handoff::Vote},
     key::Key,
 };
 
@@ -188,14 +185,14 @@ impl Host {
 
     /// Leaves the group after this node has stepped aside and finished its calls, so that no other host waits for it.
     pub(super) async fn keep_absence(&self) {
-        self.home.while_aside(|()| self.review_absence()).await;
+        self.home.while_aside(|| self.review_absence()).await;
     }
 
     fn review_absence(&self) {
         let (group, table) = self.table();
         match (group.is_relieved(), table.running.is_empty()) {
-            (true, true) => self.home.announce_absence(&self.settings.protocol.service_id(), Some(Absence::Clean)),
-            (false, false) => self.home.announce_absence(&self.settings.protocol.service_id(), None),
+            (true, true) => self.home.announce_absence(&self.settings.protocol.service_id(), true),
+            (false, false) => self.home.announce_absence(&self.settings.protocol.service_id(), false),
             (true, false) | (false, true) => {}
         }
     }

@@ -74,6 +74,10 @@ impl Quota {
         Some(Permit { _all: self.all.try_acquire_many(all).ok()?, _failing: failing })
     }
 
+    pub(super) fn is_used_up(&self) -> bool {
+        self.all.available_permits() == 0
+    }
+
     fn amounts(&self, lane: Lane, amount: usize) -> (u32, u32) {
         let amount = amount.min(self.amount_max) as u32;
         (amount, if lane == Lane::Retries { amount } else { 0 })

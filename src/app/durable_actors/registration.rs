@@ -72,7 +72,7 @@ impl Service for DurableType {
         let handlers = handlers.on_any_key(&self.settings.protocol.orders, move |key, text| {
             let order = behavior.decode_order(text)?;
             let outcomes = match linked(&link) {
-                Ok(host) => host.on_order(key, order),
+                Ok(host) => host.on_order(key, order, text.len()),
                 Err(_) => only(Ok(Outcome::Elsewhere)),
             };
             Ok(outcomes.map(Response::encode_outcome))

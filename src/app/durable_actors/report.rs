@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::BoxFuture;
 
-use super::{host::Host, instance::Instance};
+use super::{host::Host, instance::Instance, quota::Quota};
 use crate::{
     app::key_actors::{Describe, Description},
     core::app::{
@@ -76,6 +76,8 @@ impl Host {
         let now = self.shared().context.uptime();
         let late = self.backlog().report(now);
         let mut report = self.monitor.report(now, late);
+        let is_used_up = self.quotas.handlers.as_ref().is_some_and(Quota::is_used_up);
+        report.used_up_permits = self.settings.concurrent_handlers_max.filter(|_| is_used_up);
         report.watched_actors = self.watches.actors() as u64;
         report.watchers = self.watches.streams();
         let neighbours = self.neighbours();

@@ -31,7 +31,7 @@ use crate::{
             Group, Participant, Silences,
             handoff::{Handoff, Place, Slot, Vote},
         },
-        membership::MemberState,
+        membership::{MemberState, RunningTime, SignOfLife},
     },
     key::{Key, NodeName},
     util::log_throttle::LogThrottle,
@@ -63,15 +63,12 @@ pub(super) struct Host {
     pub(super) urgent_claims: Semaphore,
     /// How many claims this node has made.
     pub(super) claimed: AtomicU64,
-    /// How many states other nodes have taken.
-    pub(super) taken: AtomicU64,
-    /// How long a silent host is waited for.
-    pub(super) grace: Duration,
     /// Notified when another node has taken a state.
     pub(super) handed_off: Notify,
     /// Cancelled when a departing node gives up its handoffs.
     pub(super) overdue: CancellationToken,
     silences: Mutex<Silences>,
+    running_time: Mutex<RunningTime>,
     pub(super) offers: Semaphore,
     drive: Drive,
     group: CurrentGroup,
@@ -119,13 +116,12 @@ impl Host {
         let group = CurrentGroup::new(&home.shared, protocol.service_id());
         Self {
             silences: Silences::new(protocol.service_id().name, grace, group.load(&home.shared)).into(),
+            running_time: RunningTime::new(home.shared.context.uptime(), &config.profile).into(),
             group,
             intake: Intake::new(home.shared.clone(), protocol.name()),
             meter: Meter::new(home.shared.clone()),
             urgent_claims: Semaphore::new(CONCURRENT_MOVES),
             claimed: AtomicU64::new(0),
-            taken: AtomicU64::new(0),
-            grace,
             handed_off: Notify::new(),
             overdue: CancellationToken::new(),
             home,
@@ -165,25 +161,31 @@ impl Host {
 
     /// Returns the silent hosts as of now, and reports those that are lost.
     pub(super) fn silences(&self) -> MutexGuard<'_, Silences> {
-        let context = &self.home.shared.context;
         let mut silences = self.silences.lock().expect("no panic under this lock");
-        for node in silences.observe(context.uptime(), &self.group()) {
+        let now = self.running_time();
+        silences.note_signs_of_life(now, |host| self.listen_for(host));
+        for node in silences.observe(now, &self.group()) {
             self.report_death(&node);
         }
         silences
     }
 
-    /// Records that another node has taken a state.
-    pub(super) fn note_handoff(&self) {
-        self.taken.fetch_add(1, Ordering::Relaxed);
-        self.handed_off.notify_one();
+    /// Returns what shows that a host still runs. It may be too busy for the usual dials.
+    fn listen_for(&self, host: &Participant) -> Option<SignOfLife> {
+        let net = &self.home.shared.peers.net;
+        let address = self.group().view.member(&host.node).filter(|it| it.state == MemberState::Dead)?.address;
+        net.dial_patiently(address);
+        net.sign_of_life(address, &host.node)
     }
 
-    /// Records that this node has taken a state from `host`.
-    pub(super) fn note_takeover(&self, host: &Participant) {
-        if self.has_state {
-            self.silences().note_takeover(host);
-        }
+    /// Returns the time on the clock of [`Host::silences`].
+    pub(super) fn running_time(&self) -> Duration {
+        self.running_time.lock().expect("no panic under this lock").at(self.home.shared.context.uptime())
+    }
+
+    /// Records that another node has taken a state.
+    pub(super) fn note_handoff(&self) {
+        self.handed_off.notify_one();
     }
 
     pub(super) fn report_death(&self, node: &NodeName) {

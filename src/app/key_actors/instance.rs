@@ -25,7 +25,8 @@ use super::{
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::common::{Home, deadlock::Task, meter::Activity, spans},
+    app::common::{Home, deadlock::Task, meter::Activity, spans, turns::Turns},
+    core::app::turns::Waiter,
     provider::BoxError,
 };
 
@@ -40,8 +41,8 @@ pub(super) struct Instance {
     behavior: Arc<dyn Behavior>,
     progress: watch::Sender<Progress>,
     ending: Arc<Mutex<Ending>>,
-    /// The queue of callers, first come first served.
-    turn: tokio::sync::Mutex<()>,
+    /// The queue of callers.
+    turns: Arc<Turns<()>>,
     /// When the last request ended. Each request in progress holds a clone.
     used: Arc<Mutex<Instant>>,
 }
@@ -74,17 +75,17 @@ impl Instance {
             spawned => spawned?,
         };
         let used = Arc::new(Mutex::new(Instant::now()));
-        Ok((Arc::new(Self { actor, behavior, progress, ending, turn: tokio::sync::Mutex::default(), used }), ended))
+        Ok((Arc::new(Self { actor, behavior, progress, ending, turns: Turns::new(()), used }), ended))
     }
 
     /// Waits until the actor is free, and delivers `request`, whose handler runs in `span`. Returns `None` if the instance stops first.
     pub(super) async fn deliver(&self, request: Payload, span: Span) -> Option<Delivery> {
-        let _turn = self.turn.lock().await;
+        let mut turn = self.turns.take(Waiter::Call).await;
         let mut progress = self.progress.subscribe();
-        progress.wait_for(|progress| !progress.is_pending || progress.is_closed).await.ok()?;
         // It does not wait for an empty mailbox: an actor that keeps sending itself messages would starve its callers.
         let running = progress.borrow().started;
         progress.wait_for(|progress| progress.finished >= running || progress.is_closed).await.ok()?;
+        turn.begin();
         let (message, reply) = self.behavior.message(request);
         let mut started_before = None;
         // Send under the lock, so that no request can follow the handoff message.
@@ -92,6 +93,7 @@ impl Instance {
             if !progress.is_closed && self.behavior.send(&self.actor, message) {
                 progress.is_pending = true;
                 progress.request_span = Some(span);
+                progress.turn = Some(turn);
                 started_before = Some(progress.started);
             }
         });
@@ -105,7 +107,7 @@ impl Instance {
         let mut remaining = timeout;
         loop {
             tokio::time::sleep(remaining.max(IDLE_INTERVAL)).await;
-            let is_used = self.turn.try_lock().is_err() || self.has_requests();
+            let is_used = self.turns.try_take().is_none() || self.has_requests();
             remaining = timeout.saturating_sub(self.used.lock().expect("no panic under this lock").elapsed());
             if remaining.is_zero() && !is_used {
                 return;
@@ -115,7 +117,7 @@ impl Instance {
 
     /// Turns the waiting callers away.
     pub(super) fn close(&self) {
-        self.progress.send_modify(|progress| progress.is_closed = true);
+        self.progress.send_modify(Progress::close);
     }
 
     /// Asks a closed instance for its state. Returns `None` if it has none to hand over, or does not reply.

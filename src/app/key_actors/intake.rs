@@ -1,4 +1,4 @@
-//! What the hosts of both kinds of actors do with a call: limit their number, let it be withdrawn while it waits, and report its progress.
+//! What the hosts of both kinds of actors do with a call: limit their number and size, let it be withdrawn while it waits, and report its progress.
 
 use std::{
     collections::BTreeMap,
@@ -14,12 +14,7 @@ use futures::{
 use tokio::sync::oneshot;
 
 use super::messages::{CallId, Outcome, TOO_MANY_CALLS, Terms};
-use crate::{
-    key::Key,
-    provider::BoxError,
-    runtime::{Shared, context::ACTOR_CALLS_MAX},
-    world::Step,
-};
+use crate::{key::Key, provider::BoxError, runtime::Shared, world::Step};
 
 /// A reply that takes longer is preceded by [`Outcome::Delivered`].
 const QUICK_REPLY: Duration = Duration::from_millis(5);
@@ -57,11 +52,13 @@ impl Intake {
         self: Arc<Self>,
         key: Key,
         terms: Terms,
+        request_bytes: usize,
         admission: BoxFuture<'static, Admission>,
     ) -> Outcomes {
         let outcomes = async move {
-            let Ok(permit) = self.shared.context.services.actor_calls.clone().try_acquire_owned() else {
-                return only(Err(format!("{TOO_MANY_CALLS}; the limit is {ACTOR_CALLS_MAX}").into()));
+            let permit = match self.shared.context.services.hosted_calls.admit(self.actor, &key, request_bytes) {
+                Ok(permit) => permit,
+                Err(limit) => return only(Err(format!("{TOO_MANY_CALLS}; the limit is {limit}").into())),
             };
             let admission = tokio::select! {
                 biased;

@@ -8,7 +8,7 @@ use tokio::{sync::oneshot, time::timeout};
 use tracing::warn;
 
 use super::host::Host;
-use crate::{core::app::handoff::Place, key::Key};
+use crate::{core::app::handoff::Place, key::Key, util::patience};
 
 const CONCURRENT_MOVES: usize = 256;
 /// A move that takes longer, such as that of a busy actor, makes room for another one.
@@ -46,7 +46,8 @@ impl Host {
     pub(super) async fn limit_departure(self: Arc<Self>) {
         self.home.shared.context.services.departing.cancelled().await;
         if self.home.is_departure_announced().await {
-            while timeout(self.home.handoff_timeout.saturating_mul(2), self.handed_off.notified()).await.is_ok() {}
+            let limit = self.home.handoff_timeout.saturating_mul(2);
+            while patience::timeout(limit, self.handed_off.notified()).await.is_some() {}
         } else {
             warn!(
                 actor = self.protocol.name(),

@@ -15,7 +15,7 @@ use super::{
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::common::{deadlock::Task, isolated, meter::Activity},
+    app::common::{deadlock::Task, isolated, meter::Activity, turns::Turn},
     provider::BoxError,
     runtime::Shared,
 };
@@ -36,7 +36,7 @@ pub(super) struct Recorder {
     pub(super) span: Span,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Progress {
     /// The messages whose handlers have started and finished, including those that the actor sent itself.
     pub(super) started: u64,
@@ -45,9 +45,18 @@ pub(super) struct Progress {
     pub(super) is_pending: bool,
     /// The span of that request.
     pub(super) request_span: Option<Span>,
+    /// Its turn, until its handler has returned. The next call is chosen only then, so that its caller still waits.
+    pub(super) turn: Option<Turn<()>>,
     pub(super) is_closed: bool,
     pub(super) has_ended: bool,
     pub(super) failure: Option<String>,
+}
+
+impl Progress {
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        self.turn = None;
+    }
 }
 
 /// Keeps messages from an actor that has handed over its state.
@@ -97,7 +106,7 @@ impl Recorder {
         let work = self.task.run(isolated(work)).instrument(request).instrument(self.span.clone());
         let Err(failure) = work.await else { return Ok(()) };
         self.progress.send_modify(|progress| {
-            progress.is_closed = true;
+            progress.close();
             progress.failure = Some(failure.clone());
         });
         Err(failure.into())
@@ -118,18 +127,21 @@ impl Recorder {
     }
 
     fn finish_message(&self) {
-        self.progress.send_modify(|progress| progress.finished += 1);
+        self.progress.send_modify(|progress| {
+            progress.finished += 1;
+            progress.turn.take_if(|_| !progress.is_pending);
+        });
     }
 
     fn close(&self) {
-        self.progress.send_modify(|progress| progress.is_closed = true);
+        self.progress.send_modify(Progress::close);
     }
 }
 
 impl Drop for Recorder {
     fn drop(&mut self) {
         self.progress.send_modify(|progress| {
-            progress.is_closed = true;
+            progress.close();
             progress.has_ended = true;
         });
     }

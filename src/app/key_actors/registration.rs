@@ -62,7 +62,7 @@ impl Service for ActorType {
         let handlers = handlers.on_any_key(&self.behavior.protocol().orders, move |key, text| {
             let order = behavior.decode_order(text)?;
             let outcomes = match linked(&link) {
-                Ok(host) => host.on_order(key, order),
+                Ok(host) => host.on_order(key, order, text.len()),
                 Err(_) => only(Ok(Outcome::Elsewhere)),
             };
             let behavior = behavior.clone();
@@ -95,11 +95,11 @@ impl Service for ActorType {
 }
 
 impl Host {
-    fn on_order(self: Arc<Self>, key: Key, order: Order) -> Outcomes {
+    fn on_order(self: Arc<Self>, key: Key, order: Order, size_bytes: usize) -> Outcomes {
         let Order::Call(terms, request) = order else { return only(Err("the actor is not durable".into())) };
         let call = self.meter.begin_call(key.clone());
         let span = spans::handle(self.protocol.name(), &key, &self.home.shared.context.name);
-        self.intake.clone().answer(key.clone(), terms, self.admit(key, request, call, span).boxed())
+        self.intake.clone().answer(key.clone(), terms, size_bytes, self.admit(key, request, call, span).boxed())
     }
 
     async fn admit(self: Arc<Self>, key: Key, request: Payload, mut call: MeteredCall, span: Span) -> Admission {

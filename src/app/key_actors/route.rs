@@ -130,6 +130,7 @@ impl Route<'_> {
         let attempts = &mut progress.attempts;
         let is_repeatable = self.protocol.is_repeatable() || self.idempotency_key.is_some();
         let mut retry = Retry::default();
+        let mut permit = None;
         while !expiring.is_cancelled() {
             let group = attempt::group(self.protocol, self.client);
             if let Some(reason) = self.why_alone(&group) {
@@ -161,6 +162,11 @@ impl Route<'_> {
             };
             let id = CallId(shared.context.next_call_id());
             let encoded = self.protocol.encode(self.order(&delivery, id, &request))?;
+            if permit.is_none() {
+                let admitted = shared.context.services.own_calls.admit(self.protocol.name(), self.key, encoded.len());
+                let refusal = |limit| format!("too many calls of this node wait for actors; the limit is {limit}");
+                permit = Some(admitted.map_err(|limit| MessageError::NotSent(refusal(limit)))?);
+            }
             note(attempts, node, AttemptError::Timeout);
             let acted_before = std::mem::replace(&mut progress.may_have_acted, true);
             let outcome = match self.attempt(&delivery, id, encoded, expiring).await {

@@ -28,7 +28,7 @@ impl Host {
         }
         // A host may have crashed a moment ago.
         self.tell_hosts(&Inherit(None)).await;
-        let testimonies = self.silences().testify(context.uptime());
+        let testimonies = self.silences().testify(self.running_time());
         join_all(testimonies.into_iter().map(|testimony| self.pass_on(testimony))).await;
     }
 
@@ -69,7 +69,7 @@ impl Host {
     pub(super) async fn on_inherit(self: Arc<Self>, _: Key, Inherit(testimony): Inherit) -> bool {
         let context = &self.home.shared.context;
         if let Some(testimony) = testimony {
-            self.silences().inherit(context.uptime(), testimony);
+            self.silences().inherit(self.running_time(), testimony);
         }
         self.has_state && !context.services.departing.is_cancelled()
     }

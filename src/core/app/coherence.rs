@@ -37,6 +37,7 @@ pub(crate) struct Replay {
 
 /// One member's knowledge of who has missed what.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Coherence {
     /// The number of invalidations that this member has applied.
     applied: u64,
@@ -58,6 +59,7 @@ pub(crate) struct Coherence {
 }
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone, Hash))]
 struct Unshared {
     number: u64,
     /// The peers that have it by now.
@@ -66,6 +68,7 @@ struct Unshared {
 
 /// The invalidations that have skipped one peer.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone, Hash))]
 struct Skips {
     /// Those up to this number came before the peer was known, so their keys were not logged for it.
     known_after: u64,
@@ -197,6 +200,11 @@ impl Coherence {
         &self.peers
     }
 
+    /// Lists the peers that are alive or may return.
+    pub(crate) fn known(&self) -> impl Iterator<Item = &Participant> {
+        self.skips.keys()
+    }
+
     /// Records that this member was paused for so long that its peers may have declared it dead.
     pub(crate) fn paused(&mut self) {
         self.epoch += 1;
@@ -231,6 +239,14 @@ impl Skips {
         {
             self.separations[0] = *oldest.start()..=*self.separations[0].end();
         }
+    }
+}
+
+#[cfg(test)]
+impl Coherence {
+    /// Makes states equal that differ only for comparisons in progress.
+    pub(super) fn forget_epoch(&mut self) {
+        self.epoch = 0;
     }
 }
 

@@ -24,6 +24,8 @@ pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(1);
 const RUNNING_MAX: usize = 10_000;
 /// The part of that for the deliveries beside each actor's first.
 const FURTHER_MAX: usize = RUNNING_MAX / 4;
+/// If a type limits its handlers, each pool runs twice as many deliveries plus these, which load and save meanwhile.
+const SPARE_DELIVERIES: usize = 64;
 /// Enough for the messages to one actor to share its saves.
 const RUNNING_PER_ACTOR_MAX: usize = 64;
 /// The actors that may wait in each lane of the host.
@@ -81,6 +83,10 @@ pub(crate) struct Deliveries {
     /// For each pool, the lanes of actors that can start a queue, by their tickets.
     ready: [BTreeMap<u64, (Key, Lane)>; 4],
     running: [usize; 4],
+    /// Those of them that wait behind a slow call, which has the state in memory anyway.
+    blocked: [usize; 4],
+    /// A running delivery holds its actor's state. So those that would only wait for a handler's permit wait here instead.
+    handlers_max: Option<usize>,
     room: Room,
 }
 
@@ -148,6 +154,10 @@ impl Pool {
 }
 
 impl Deliveries {
+    pub(crate) fn new(handlers_max: Option<usize>) -> Self {
+        Self { handlers_max, ..Self::default() }
+    }
+
     /// Notes that a queue may have a due message. If it is running, it runs again.
     pub(crate) fn wake(&mut self, now: Duration, key: &Key, queue: String, lane: Lane) {
         self.update(key, |actor, room| {
@@ -172,15 +182,16 @@ impl Deliveries {
     }
 
     /// Moves a queue that has turned out to be a retry to that lane, and gives its turn to the next queue of its former one.
-    /// Returns false if it should run now, because it holds up none there, or because the retries are full.
+    /// Returns false if it should run now, because it holds up no other, or because the retries are full.
     pub(crate) fn move_to_retries(&mut self, delivery: &Delivery) -> bool {
         let Delivery { key, queue, lane, ticket, .. } = delivery;
         if *lane == Lane::Retries || self.is_full(key, Lane::Retries) {
             return false;
         }
+        let holds_up_host = delivery.pool == Pool::First(*lane) && self.has_enough(delivery.pool);
         self.update(key, |actor, _| {
             let waiting = &mut actor.lanes[*lane as usize];
-            if waiting.names.is_empty() {
+            if waiting.names.is_empty() && !holds_up_host {
                 return false;
             }
             waiting.ticket = *ticket;
@@ -199,6 +210,12 @@ impl Deliveries {
                 actor.admit(now, queue, lane, room);
             }
         });
+    }
+
+    /// Records that a delivery begins or ends a long wait for its actor's turn.
+    pub(crate) fn set_blocked(&mut self, delivery: &Delivery, is_blocked: bool) {
+        let blocked = &mut self.blocked[delivery.pool.index()];
+        *blocked = if is_blocked { *blocked + 1 } else { *blocked - 1 };
     }
 
     /// Records that a handler has succeeded after this time.
@@ -278,11 +295,18 @@ impl Deliveries {
         self.actors.get(key).map_or(Pace::Unknown, |actor| actor.pace)
     }
 
+    /// Returns whether further deliveries in `pool` would only wait for a permit.
+    fn has_enough(&self, pool: Pool) -> bool {
+        let active = self.running[pool.index()] - self.blocked[pool.index()];
+        self.handlers_max.is_some_and(|limit| active >= limit.saturating_mul(2).saturating_add(SPARE_DELIVERIES))
+    }
+
     fn is_open(&self, pool: Pool) -> bool {
         let own = self.running[pool.index()];
         let timers = self.running[Pool::First(Lane::Timers).index()];
         let has_room = self.running.iter().sum::<usize>() - timers < RUNNING_MAX;
         match pool {
+            _ if self.has_enough(pool) => false,
             Pool::First(Lane::Timers) => own < RUNNING_MAX,
             Pool::First(Lane::Messages) => has_room,
             Pool::First(Lane::Retries) => has_room && own < failing_share(RUNNING_MAX),

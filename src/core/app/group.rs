@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// One version of a service, in one incarnation of a member.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Participant {
     pub(crate) node: NodeName,
     pub(crate) incarnation: u64,
@@ -149,6 +149,12 @@ impl Group {
         }
         let is_clean = self.absent.iter().any(|(absent, absence)| absent.node == *node && *absence == Absence::Clean);
         self.is_aside(node) && !is_clean
+    }
+
+    /// Returns whether actors may take long to reach their hosts. Each move needs the votes of all participants.
+    pub(crate) fn is_slow_to_move(&self) -> bool {
+        let is_slow = |node| self.is_handing_over(node) || self.view.member(node).is_some_and(Member::is_stalling);
+        self.participants.iter().any(|participant| is_slow(&participant.node))
     }
 
     /// Returns whether this node is aside, and the others host in its place.

@@ -9,6 +9,7 @@ const ENTRY_BYTES: usize = 160;
 
 /// Has every key of each recorded invalidation whose number is above `complete_after`.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct KeyLog {
     /// The number of each key's latest invalidation, so that a key that changes often takes one entry.
     numbers: BTreeMap<Bytes, u64>,

@@ -5,7 +5,7 @@
 //! | `group` | which members run a service, and which of them is responsible for a key |
 //! | `handoff` | when an actor may start, and with which state |
 //! | `silence` | how long it waits for a host that may only be paused |
-//! | `retreat` | when a host that has stepped aside leaves its group |
+//! | `turns`, `call_budget` | which of the waiting calls runs next, and how many may wait |
 //! | `commits` | when a durable actor saves and replies |
 //! | `change`, `message_tables` | what a save writes, and what a store makes of it |
 //! | `poll`, `deliveries` | which of their messages are looked for, and delivered next |
@@ -24,6 +24,7 @@
 
 pub(crate) mod attempts;
 pub(crate) mod backlog;
+pub(crate) mod call_budget;
 pub(crate) mod change;
 mod coherence;
 pub(crate) mod commits;
@@ -39,12 +40,14 @@ pub(crate) mod poll;
 pub(crate) mod reach;
 mod reload;
 pub(crate) mod report;
-mod retreat;
 mod rivalry;
 pub(crate) mod seniority;
 mod silence;
+#[cfg(test)]
+mod stall_model;
 pub(crate) mod statistics;
 mod stores;
+pub(crate) mod turns;
 mod usage;
 pub(crate) mod watches;
 
@@ -53,9 +56,8 @@ pub(crate) use self::{
     coherence::{Invalidated, Replay},
     group::{Group, Participant},
     idle::IdleTable,
-    lease::{Access, Standing},
+    lease::{Access, Renewal, Standing},
     reload::{Reload, ReloadStep},
-    retreat::{Handover, Retreat},
     rivalry::Rivalry,
     silence::{Silences, Testimony},
     stores::{StoreHealth, Stores},

@@ -84,6 +84,8 @@ pub(crate) struct DurableReport {
     pub(crate) outage: Option<Outage>,
     /// The message or timer that has been due for longest, including those that wait for a retry.
     pub(crate) oldest_due: Option<Waiting>,
+    /// The limit on the handlers of messages and timers, while that many run.
+    pub(crate) used_up_permits: Option<usize>,
     /// Set while the due messages cannot be read. Its time is that of the first failure.
     pub(crate) failing_poll: Option<Incident>,
     pub(crate) stuck_messages: u64,

@@ -1,7 +1,7 @@
 //! Tracks the hosts of an actor type that have fallen silent (pure). Such a host may only be paused, and return with its state.
 //!
-//! A host that has stepped aside may hold its former keys for as long as it hands over. One that declares itself paused is silent too,
-//! and its grace period counts from the last state that it has handed over.
+//! A host may hold its former keys for as long as any host stalls or hands over. One that has stepped aside may have handed them to
+//! any host that is silent here.
 //!
 //! A new node has never seen the placement from before it joined. It derives that by leaving out the recent joiners, because a busy host
 //! may fall silent before it has moved any actor to them.
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     core::{
-        membership::{Absence, Capability, MemberState, ServiceId},
+        membership::{Absence, Capability, Member, MemberState, ServiceId, SignOfLife},
         placement::Ring,
     },
     key::{Key, NodeName},
@@ -33,26 +33,28 @@ const MOVE_MAX: Duration = Duration::from_secs(15);
 /// After this time, a silent host is not expected back.
 const SILENCE_MAX: Duration = Duration::from_secs(3_600);
 
-/// One node's knowledge of the other hosts.
+/// One node's knowledge of the other hosts. Times are its [running time](crate::core::membership::RunningTime).
+#[cfg_attr(test, derive(Clone))]
 pub(crate) struct Silences {
     service: String,
     grace: Duration,
     current: Arc<Group>,
-    /// Recent groups with other hosts, and when each was replaced.
+    /// Recent groups with other hosts, and since when actors have been free to move on from each.
     earlier: Vec<(Duration, Arc<Group>)>,
     /// The members that have joined recently, and when their actors began to move to them.
     joiners: BTreeMap<NodeName, Duration>,
     /// The number of each host's latest claim.
     claims: BTreeMap<Participant, u64>,
     silent: BTreeMap<Participant, Silence>,
-    /// The end of the grace period of each host that is handing over, should it declare itself paused.
-    handovers: BTreeMap<Participant, Duration>,
 }
 
+#[cfg_attr(test, derive(Clone))]
 struct Silence {
     awaited_until: Duration,
     /// The placements by which it may hold a key.
     placements: Vec<Placement>,
+    /// Whether mere packets have earned it a second grace period since its last answer.
+    is_prolonged: bool,
     is_reported: bool,
 }
 
@@ -70,6 +72,7 @@ impl Silence {
 /// The names and weights of the members that host an actor type.
 type Hosts = Vec<(NodeName, u32)>;
 
+#[cfg_attr(test, derive(Clone))]
 enum Placement {
     Witnessed(Arc<Group>),
     Inherited(Hosts, Box<Ring>),
@@ -109,7 +112,6 @@ impl Silences {
             joiners: BTreeMap::new(),
             claims: BTreeMap::new(),
             silent: BTreeMap::new(),
-            handovers: BTreeMap::new(),
         }
     }
 
@@ -119,16 +121,29 @@ impl Silences {
         *latest = number.max(*latest);
     }
 
-    /// Records that `host` has handed over a state.
-    pub(crate) fn note_takeover(&mut self, host: &Participant) {
-        self.handovers.remove(host);
+    /// Keeps awaiting the hosts that are too slow for the failure detector, but whose packets still arrive.
+    pub(crate) fn note_signs_of_life(&mut self, now: Duration, sign_of: impl Fn(&Participant) -> Option<SignOfLife>) {
+        for (host, silence) in self.silent.iter_mut().filter(|(_, silence)| !silence.is_reported) {
+            match sign_of(host) {
+                Some(SignOfLife::Answer) => {
+                    silence.awaited_until = silence.awaited_until.max(now + self.grace * 3 / 4);
+                    silence.is_prolonged = false;
+                }
+                Some(SignOfLife::Packet) if !silence.is_prolonged && now + self.grace / 4 >= silence.awaited_until => {
+                    silence.awaited_until += self.grace;
+                    silence.is_prolonged = true;
+                }
+                Some(SignOfLife::Packet) | None => {}
+            }
+        }
     }
 
     /// Takes in the current group. Returns the hosts whose state counts as lost from now on.
     pub(crate) fn observe(&mut self, now: Duration, group: &Arc<Group>) -> Vec<NodeName> {
-        let is_handing_over =
-            |earlier: &Group| earlier.all_hosts().any(|host| self.current.is_handing_over(&host.name));
-        self.earlier.retain(|(replaced, earlier)| now < *replaced + MOVE_MAX || is_handing_over(earlier));
+        if self.current.is_slow_to_move() {
+            self.earlier.iter_mut().for_each(|(since, _)| *since = now);
+        }
+        self.earlier.retain(|(since, _)| now < *since + MOVE_MAX);
         if !Arc::ptr_eq(group, &self.current) {
             self.change_group(now, group);
         }
@@ -137,7 +152,6 @@ impl Silences {
             let same_start = group.view.member(&host.node).filter(|member| member.incarnation == host.incarnation);
             let is_paused = matches!(group.absent.get(&host), Some(Absence::Paused { .. }));
             if same_start.is_some_and(|member| member.state.is_alive()) && !is_paused {
-                self.handovers.insert(host, silence.awaited_until);
                 self.recall(now, silence);
                 continue;
             }
@@ -152,18 +166,16 @@ impl Silences {
                 self.silent.insert(host, silence);
             }
         }
-        self.handovers.retain(|host, _| group.is_handing_over(&host.node) && group.participants.contains(host));
-        for host in group.rivals().filter(|host| group.is_handing_over(&host.node)) {
-            self.handovers.entry(host.clone()).or_insert(now + self.grace);
-        }
         lost
     }
 
     /// Returns the vote of a node that has nothing of `key` itself.
     pub(crate) fn vote(&self, key: &Key) -> Vote {
         let mut vote = Vote::Vacant;
+        let is_aside = |node| self.current.view.member(node).is_some_and(Member::is_aside);
         for (host, silence) in &self.silent {
-            if silence.placements.iter().any(|placement| placement.host_of(key) == Some(&host.node)) {
+            let mut holders = silence.placements.iter().filter_map(|placement| placement.host_of(key));
+            if holders.any(|holder| *holder == host.node || is_aside(holder)) {
                 if !silence.is_reported {
                     return Vote::Awaited;
                 }
@@ -190,6 +202,7 @@ impl Silences {
         let silence = self.silent.entry(testimony.host).or_insert(Silence {
             awaited_until,
             placements: Vec::new(),
+            is_prolonged: false,
             is_reported: false,
         });
         silence.add_placements(&testimony.placements, self.current.view.ring());
@@ -198,13 +211,15 @@ impl Silences {
     /// Keeps the placements of a host that has returned. It may fall silent again before its keys have moved.
     fn recall(&mut self, now: Duration, silence: Silence) {
         for placement in silence.placements {
-            if let Placement::Witnessed(group) = placement
-                && !self.earlier.iter().any(|(_, known)| Arc::ptr_eq(known, &group))
-                && group.all_hosts().any(|host| self.current.is_handing_over(&host.name))
-            {
-                self.earlier.push((now, group));
+            if let Placement::Witnessed(group) = placement {
+                self.remember(now, group);
             }
         }
+    }
+
+    fn remember(&mut self, now: Duration, group: Arc<Group>) {
+        self.earlier.retain(|(_, known)| known.placement != group.placement);
+        self.earlier.push((now, group));
     }
 
     fn change_group(&mut self, now: Duration, group: &Arc<Group>) {
@@ -213,7 +228,7 @@ impl Silences {
         if before.has_same_owners(group) {
             return;
         }
-        self.earlier.push((now, before.clone()));
+        self.remember(now, before.clone());
         for host in before.rivals().filter(|host| !group.participants.contains(host)) {
             let claims = self.claims.remove(host).unwrap_or(0);
             let service = ServiceId { name: self.service.clone(), version: host.version };
@@ -226,10 +241,9 @@ impl Silences {
             if !has_fallen_silent {
                 continue;
             }
-            let has_given_up = group.absent.contains_key(host);
-            let awaited_until = self.handovers.get(host).copied().filter(|_| has_given_up).unwrap_or(now + self.grace);
             let placements = self.earlier.iter().map(|(_, group)| Placement::Witnessed(group.clone())).collect();
-            let mut silence = Silence { awaited_until, placements, is_reported: false };
+            let mut silence =
+                Silence { awaited_until: now + self.grace, placements, is_prolonged: false, is_reported: false };
             silence.add_placements(&self.placements_before_joins(), group.view.ring());
             self.silent.insert(host.clone(), silence);
         }
@@ -256,6 +270,18 @@ impl Silences {
         }
         placements.remove(&Hosts::new());
         placements
+    }
+}
+
+#[cfg(test)]
+impl Silences {
+    /// Returns all that decides the future votes on `key`, while no time passes.
+    pub(super) fn summary(&self, key: &Key) -> impl std::hash::Hash {
+        let earlier = BTreeSet::from_iter(self.earlier.iter().map(|(_, group)| group.hosts(key).next().cloned()));
+        let hosts_of =
+            |silence: &Silence| BTreeSet::from_iter(silence.placements.iter().map(|it| it.host_of(key).cloned()));
+        let silent = Vec::from_iter(self.silent.iter().map(|(host, silence)| (host.node.clone(), hosts_of(silence))));
+        (earlier, silent)
     }
 }
 
@@ -323,10 +349,41 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_host_is_reported_once_however_often_it_returns() {
+    fn a_host_may_hold_its_former_keys_for_as_long_as_it_stalls() {
+        let awaited = |announced: &str| {
+            let announced = format!("no-actors,{announced}");
+            let changes = [(0, Serving), (10, Serving), (20, Serving), (21, Dead)];
+            votes(changes.map(|(second, state)| (second, state, announced.as_str())))[3].0.clone()
+        };
+        assert_eq!([awaited("stalls:2"), awaited("")], [Vote::Awaited, Vote::Vacant]);
+    }
+
+    #[test]
+    fn answers_prolong_a_grace_period_without_end_and_mere_packets_once() {
+        let given_up_at = |sign| {
+            let mut silences = Silences::new("actor/a".to_owned(), Duration::from_secs(15), group(Serving, ""));
+            let dead = group(Dead, "");
+            (0..100).find(|second| {
+                silences.note_signs_of_life(Duration::from_secs(*second), |_| sign);
+                !silences.observe(Duration::from_secs(*second), &dead).is_empty()
+            })
+        };
+        assert_eq!(
+            [None, Some(SignOfLife::Packet), Some(SignOfLife::Answer)].map(given_up_at),
+            [Some(15), Some(30), None]
+        );
+    }
+
+    #[test]
+    fn a_host_of_the_last_release_that_says_it_is_paused_is_reported_once_however_often_it_returns() {
         let paused = format!("{ASIDE},paused:actor:a:1:{}", group(Serving, "").participants[0].fingerprint());
-        let [_, rest @ ..] =
-            votes([(0, Serving, ASIDE), (20, Serving, &paused), (25, Dead, &paused), (30, Serving, &paused)]);
+        let [_, _, rest @ ..] = votes([
+            (0, Serving, ASIDE),
+            (5, Serving, &paused),
+            (20, Serving, &paused),
+            (25, Dead, &paused),
+            (30, Serving, &paused),
+        ]);
         assert_eq!(rest, [(Vote::GivenUp, true), (Vote::GivenUp, false), (Vote::GivenUp, false)]);
     }
 }

@@ -257,12 +257,16 @@ fn is_overloaded(queue: &Queue) -> bool {
 }
 
 fn late_message(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
-    let due = reports.iter().filter_map(|(node, durable)| Some((*node, durable.oldest_due.as_ref()?)));
-    let (node, due) = due.filter(|(_, due)| due.age >= LATE_AFTER).max_by_key(|(_, due)| due.age)?;
+    let due = reports.iter().filter_map(|(node, it)| Some((*node, it.oldest_due.as_ref()?, it.used_up_permits)));
+    let (node, due, permits) = due.filter(|(_, due, _)| due.age >= LATE_AFTER).max_by_key(|(_, due, _)| due.age)?;
     let actor = subject(name, due.id.as_deref());
     let hidden = hint(due.id.as_deref());
-    let message = format!("a message or a timer of {actor} has been due for {} on {node}{hidden}", time(due.age));
-    let advice = "messages arrive faster than they are handled; `actors TYPE --pending` lists them";
+    let mut message = format!("a message or a timer of {actor} has been due for {} on {node}{hidden}", time(due.age));
+    let mut advice = "messages arrive faster than they are handled; `actors TYPE --pending` lists them";
+    if let Some(limit) = permits {
+        message += &format!("; the permits of CONCURRENT_HANDLERS_MAX = {limit} are used up");
+        advice = "raise CONCURRENT_HANDLERS_MAX, add hosts, or make the handlers faster; `actors TYPE --pending` lists what waits";
+    }
     Some(warning("message_late", node, message, advice))
 }
 
@@ -356,6 +360,9 @@ mod tests {
         let durable = Some(DurableReport { oldest_due: waiting.clone(), ..DurableReport::default() });
         let mut report = ActorReport { durable, ..ActorReport::default() };
         assert_eq!(kinds(&report), [("message_late", Severity::Warning)]);
+        report.durable.as_mut().unwrap().used_up_permits = Some(4);
+        let findings = diagnose_type("card", &[(&NodeName::new("n1").unwrap(), &report)]);
+        assert!(findings[0].message.ends_with("CONCURRENT_HANDLERS_MAX = 4 are used up"), "{findings:?}");
         report.oldest_handler = waiting;
         report.longest_queues = vec![Queue { length: 500, is_blocked: true, ..Queue::default() }];
         assert_eq!(kinds(&report), [("handler_blocked", Severity::Warning)]);

@@ -1,10 +1,16 @@
 //! What a node announces about its [stalls](super::stalls), and how the others read that (pure).
 //!
-//! A node that steps aside stops hosting at once. It is *absent* from the group of a cache or an actor type only once that service holds
-//! nothing that the others need. Each end of an absence is counted, and the count is part of the group's digest. So a member that agrees
-//! with the node about the group has seen its return, and no delayed gossip can make it skip the node afterwards.
+//! A node that steps aside stops hosting at once, and retreats from the group of each cache and actor type:
+//!
+//! | state | the others |
+//! | --- | --- |
+//! | *handing over*: it still holds actors, or invalidations that they lack | ask it as before, however long that takes |
+//! | *absent*: it holds nothing | leave it out |
+//!
+//! Each end of an absence is counted, and the count is part of the group's digest. So a member that agrees with the node about the group
+//! has seen its return, and no delayed gossip can make it skip the node afterwards.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::{
     capabilities::Capability,
@@ -15,23 +21,25 @@ use super::{
 
 const STALLS: &str = "stalls:";
 const RETURNS: &str = "returns:";
+const ABSENT: &str = "absent";
 
 /// How a node is absent from one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Absence {
     /// It holds nothing.
     Clean,
-    /// It runs too rarely to hand over its actors. They count as those of a paused host, as long as the participant with this
-    /// fingerprint stays. Hosts that have all started later would know nothing of that state, and would supersede it.
+    /// Only release 0.7.0 announces this, in place of handing over. Its actors count as those of a silent host, as long as the
+    /// participant with this fingerprint stays.
     Paused { witness: u64 },
 }
 
 /// This node's announcements.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Absences {
     stalls: u8,
     is_aside: bool,
-    absent: BTreeMap<ServiceId, Absence>,
+    absent: BTreeSet<ServiceId>,
     returns: u64,
 }
 
@@ -47,17 +55,17 @@ impl Absences {
     }
 
     /// Begins or ends the absence from one group. Returns whether that is a change.
-    pub(crate) fn set_absence(&mut self, service: &ServiceId, absence: Option<Absence>) -> bool {
-        if let Some(absence) = absence {
-            return self.is_aside && self.absent.insert(service.clone(), absence) != Some(absence);
+    pub(crate) fn set_absent(&mut self, service: &ServiceId, is_absent: bool) -> bool {
+        if is_absent {
+            return self.is_aside && self.absent.insert(service.clone());
         }
-        let has_returned = self.absent.remove(service).is_some();
+        let has_returned = self.absent.remove(service);
         self.returns += u64::from(has_returned);
         has_returned
     }
 
-    pub(crate) fn of(&self, service: &ServiceId) -> Option<Absence> {
-        self.absent.get(service).copied()
+    pub(crate) fn is_absent(&self, service: &ServiceId) -> bool {
+        self.absent.contains(service)
     }
 
     /// Lists the capabilities that say all this, and whether the application lets the node host.
@@ -73,17 +81,8 @@ impl Absences {
                 all.push(format!("{prefix}{number}"));
             }
         }
-        all.extend(self.absent.iter().map(|(service, absence)| absence.capability(service)));
+        all.extend(self.absent.iter().map(|service| prefix(ABSENT, service)));
         all
-    }
-}
-
-impl Absence {
-    fn capability(self, service: &ServiceId) -> String {
-        match self {
-            Self::Clean => prefix("absent", service),
-            Self::Paused { witness } => format!("{}{witness}", prefix("paused", service)),
-        }
     }
 }
 
@@ -98,7 +97,7 @@ impl Member {
         self.capabilities.has(Capability::ASIDE)
     }
 
-    /// Returns whether it has actors or caches, and has repeatedly stood still in the last seconds that it was heard of.
+    /// Returns whether it has actors or caches, and has repeatedly stood still shortly before it was last heard of.
     #[must_use]
     pub fn is_stalling(&self) -> bool {
         self.stalls() >= STALLING.into()
@@ -115,7 +114,7 @@ impl Member {
 
     /// Returns what it announces about the group of `service`.
     pub(crate) fn absence(&self, service: &ServiceId) -> Option<Absence> {
-        if self.capabilities.has(Capability(&Absence::Clean.capability(service))) {
+        if self.capabilities.has(Capability(&prefix(ABSENT, service))) {
             return Some(Absence::Clean);
         }
         self.capabilities.number(&prefix("paused", service)).map(|witness| Absence::Paused { witness })
@@ -143,17 +142,17 @@ mod tests {
     fn a_node_is_absent_only_while_it_is_aside_and_each_return_is_counted() {
         let service = ServiceId { name: "cache/a".to_owned(), version: 1 };
         let mut absences = Absences::default();
-        assert!(!absences.set_absence(&service, Some(Absence::Clean)));
+        assert!(!absences.set_absent(&service, true));
         assert_eq!(absences.capabilities(true), [""; 0]);
 
         absences.set_stalls(3, true);
-        assert!(absences.set_absence(&service, Some(Absence::Clean)));
+        assert!(absences.set_absent(&service, true));
         let member = announced(&absences);
         assert!(member.is_stalling() && member.absence(&service) == Some(Absence::Clean));
         assert_eq!((member.returns(), member.services().count()), (0, 0));
 
-        absences.set_absence(&service, None);
-        absences.set_absence(&service, Some(Absence::Clean));
+        absences.set_absent(&service, false);
+        absences.set_absent(&service, true);
         absences.set_stalls(0, false);
         let member = announced(&absences);
         assert!(!member.is_aside() && member.absence(&service).is_none());

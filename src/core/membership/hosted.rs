@@ -8,7 +8,7 @@ use super::{
 };
 
 /// One version of an actor type or a cache.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ServiceId {
     /// The kind and the application's name for it, such as `actor/counter`.
     pub(crate) name: String,

@@ -5,6 +5,7 @@
 //! Awareness for More Accurate Failure Detection", 2018). A node that stays late also limits the requests that it
 //! starts in each round. A punctual node has no grace period and no limit.
 
+use crate::config::Profile;
 use std::time::Duration;
 
 /// A round may start late by this fraction of the interval, which covers ordinary scheduling delays.
@@ -14,7 +15,7 @@ const GRACE_PER_LAG: u32 = 8;
 /// Each round takes this fraction of the interval off the grace period.
 const RECOVERY_DIVISOR: u32 = 4;
 /// The longest grace period. It must end while gossip still carries the suspected member.
-pub(super) const GRACE_ROUNDS_MAX: u32 = 32;
+const GRACE_ROUNDS_MAX: u32 = 32;
 /// A gap between two rounds counts as a stall from this many intervals on. That is the length of a cache's lease.
 const STALL_ROUNDS: u32 = 4;
 /// Nodes that share a machine have shorter rounds, but are delayed no less.
@@ -54,9 +55,10 @@ impl LocalHealth {
         self.missed_last_round = missed_round;
     }
 
-    /// Returns whether a round that starts `now` ends a stall.
-    pub(crate) fn has_stalled(&self, now: Duration) -> bool {
-        now + self.interval >= self.next_round + STALL_MIN.max(self.interval * STALL_ROUNDS)
+    /// Returns the length of the stall, if a round that starts `now` ends one.
+    pub(crate) fn stall(&self, now: Duration) -> Option<Duration> {
+        let gap = (now + self.interval).saturating_sub(self.next_round);
+        (gap >= stall_min(self.interval)).then_some(gap)
     }
 
     /// Returns this node's grace period. A round that is overdue counts before it starts.
@@ -74,6 +76,16 @@ impl LocalHealth {
     pub(crate) fn quota(&self) -> Option<usize> {
         self.quota
     }
+}
+
+/// Returns the longest grace period.
+pub(crate) fn grace_max(profile: &Profile) -> Duration {
+    profile.gossip_interval * GRACE_ROUNDS_MAX
+}
+
+/// Returns the shortest gap between two rounds that counts as a stall.
+pub(super) fn stall_min(interval: Duration) -> Duration {
+    STALL_MIN.max(interval * STALL_ROUNDS)
 }
 
 #[cfg(test)]
@@ -119,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_late_round_is_no_stall() {
-        assert_eq!([799, 800].map(|ms| healthy().has_stalled(Duration::from_millis(ms))), [false, true]);
+        assert_eq!([799, 800].map(|ms| healthy().stall(Duration::from_millis(ms)).is_some()), [false, true]);
     }
 
     #[test]

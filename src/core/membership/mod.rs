@@ -49,9 +49,11 @@ pub(crate) mod node_info;
 mod observation;
 mod obstacle;
 pub(crate) mod origin_problem;
+mod pacing;
 mod readiness;
 mod removals;
 mod roster;
+mod running_time;
 mod saved;
 mod seeds;
 mod serves;
@@ -67,22 +69,24 @@ pub(crate) use self::{
     clocks::{ANNOUNCE_INTERVAL, Clocks},
     gone::{GONE_MAX, GoneMember, GoneMembers, RemovedMember},
     hosted::{ServiceId, Services},
-    local_health::LocalHealth,
+    local_health::{LocalHealth, grace_max},
     mass_failure::MassFailure,
     newcomer::Newcomer,
     node_info::{AdvertisedState, LedgerDigest, NodeInfo, Role},
     observation::{Departed, Observation},
     obstacle::Explained,
+    pacing::Pacing,
     readiness::{Startup, lone_start_delay},
     removals::REMOVALS_MAX,
     roster::{GONE_GRACE, Roster, UNLISTED_MAX, Unlisted},
+    running_time::RunningTime,
     saved::SavedRoster,
     seeds::{Joining, Solitude},
     serves::Serves,
     settings::{SharedSettings, is_origin_setting},
     stalls::{Stalls, Substitute},
     store_report::{StoreRank, StoreReport},
-    suspicions::{Detection, Suspicions, detection_time_max, heartbeat_interval_max},
+    suspicions::{Detection, SignOfLife, Suspicions, detection_time_max, heartbeat_interval_max},
 };
 pub use self::{
     clocks::ClockDifference,

@@ -25,12 +25,16 @@ use crate::config::Profile;
 pub(super) const STALLING: u8 = 2;
 /// With this many, it steps aside. By then, equally busy members have announced their own first one.
 const STEPS_ASIDE: u8 = 3;
-/// A series ends after this many rounds without a stall: 10 s in a data centre.
-const SERIES_ROUNDS: u32 = 50;
-/// A node steps aside only within a fifth of that time after a stall. Later, the cause may have moved to another member.
-const DECISION_PARTS: u32 = 5;
-/// The first quiet period, in such times. It doubles with each relapse.
-const QUIET_SERIES: u32 = 3;
+/// Stalls form a series while they take at least one part in this many of the time,
+const SHARE_PARTS: u32 = 15;
+/// and are less than this many rounds apart: a minute in a data centre.
+const SERIES_ROUNDS_MAX: u32 = 300;
+/// A node steps aside only within this many rounds after a stall. Later, the cause may have moved to another member.
+const DECISION_ROUNDS: u32 = 10;
+/// After this many rounds without a stall, a node believes that the others are as silent as they seem.
+const TRUST_ROUNDS: u32 = 50;
+/// The first quiet period. It doubles with each relapse.
+const QUIET_ROUNDS: u32 = 150;
 const DOUBLINGS_MAX: u32 = 5;
 
 /// Who can do this node's work, according to its view.
@@ -55,9 +59,10 @@ enum Stage {
 /// The stalls of this node. Times are on any monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Stalls {
-    series_gap: Duration,
+    interval: Duration,
     /// The stalls of the current series, up to [`STEPS_ASIDE`].
     count: u8,
+    series_end: Duration,
     /// The latest stall, or the moment at which the node was needed.
     quiet_since: Duration,
     stage: Stage,
@@ -91,30 +96,39 @@ fn can_replace(member: &Member, me: &Member) -> bool {
 impl Stalls {
     pub(crate) fn new(profile: &Profile) -> Self {
         Self {
-            series_gap: profile.gossip_interval * SERIES_ROUNDS,
+            interval: profile.gossip_interval,
             count: 0,
+            series_end: Duration::ZERO,
             quiet_since: Duration::ZERO,
             stage: Stage::TakingPart,
             episodes: 0,
         }
     }
 
-    /// Records the start of a round. A punctual node does not call `substitute`.
-    pub(crate) fn start_round(&mut self, now: Duration, has_stalled: bool, substitute: impl FnOnce() -> Substitute) {
-        if has_stalled {
+    /// Records the start of a round, and the length of the stall that it ends. A punctual node does not call `substitute`.
+    pub(crate) fn start_round(
+        &mut self,
+        now: Duration,
+        stall: Option<Duration>,
+        substitute: impl FnOnce() -> Substitute,
+    ) {
+        if let Some(length) = stall {
             self.count = (self.count + 1).min(STEPS_ASIDE);
+            let pause_max = (length * (SHARE_PARTS - 1)).min(self.interval * SERIES_ROUNDS_MAX);
+            self.series_end = self.series_end.max(now + pause_max);
             self.quiet_since = now;
         }
-        let quiet_for = now.saturating_sub(self.quiet_since);
-        if quiet_for >= self.series_gap {
+        if now >= self.series_end {
             self.count = 0;
         }
+        let quiet_for = now.saturating_sub(self.quiet_since);
         if quiet_for >= self.quiet_period_after(DOUBLINGS_MAX + 1) {
             self.episodes = 0;
         }
-        let is_still_stalling = self.count >= STEPS_ASIDE && quiet_for < self.series_gap / DECISION_PARTS;
+        let is_still_stalling = self.count >= STEPS_ASIDE && quiet_for < self.interval * DECISION_ROUNDS;
+        let has_recovered = self.count == 0 && quiet_for >= self.quiet_period();
         match self.stage {
-            Stage::Aside | Stage::Needed if quiet_for >= self.quiet_period() => self.stage = Stage::TakingPart,
+            Stage::Aside | Stage::Needed if has_recovered => self.stage = Stage::TakingPart,
             Stage::TakingPart if is_still_stalling => self.consider_stepping_aside(substitute()),
             Stage::Aside => self.consider_returning(now, substitute()),
             Stage::TakingPart | Stage::Needed => {}
@@ -129,7 +143,7 @@ impl Stalls {
         self.stage == Stage::Aside
     }
 
-    /// Returns how long the node has to run without a stall to come back.
+    /// Returns how long the node has to run without a stall to come back, at the least.
     pub(crate) fn quiet_period(&self) -> Duration {
         self.quiet_period_after(self.episodes.saturating_sub(1).min(DOUBLINGS_MAX))
     }
@@ -142,13 +156,14 @@ impl Stalls {
     }
 
     fn consider_returning(&mut self, now: Duration, substitute: Substitute) {
-        if substitute == Substitute::None || (substitute == Substitute::Silent && self.count == 0) {
+        let trusts_view = now >= self.quiet_since + self.interval * TRUST_ROUNDS;
+        if substitute == Substitute::None || (substitute == Substitute::Silent && trusts_view) {
             self.stage = Stage::Needed;
             self.quiet_since = now;
         }
     }
 
     fn quiet_period_after(&self, relapses: u32) -> Duration {
-        self.series_gap * (QUIET_SERIES << relapses)
+        self.interval * (QUIET_ROUNDS << relapses)
     }
 }

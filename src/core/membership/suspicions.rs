@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{local_health::GRACE_ROUNDS_MAX, observation::Observation};
+use super::{local_health::grace_max, observation::Observation};
 use crate::{config::Profile, key::NodeName};
 
 /// Returns the longest interval that the failure detector includes in its mean. A longer one is a pause of either side.
@@ -13,13 +13,22 @@ pub(crate) fn heartbeat_interval_max(profile: &Profile) -> Duration {
     profile.gossip_interval * 10
 }
 
-/// Returns the longest time for which a crashed node counts as alive.
+/// Returns the longest time for which a crashed node counts as alive at a node that does not stall.
 ///
 /// The idle timeout covers an observer, which is known only by its connections, and the spread of a last heartbeat.
 pub(crate) fn detection_time_max(profile: &Profile) -> Duration {
     let mean_interval = heartbeat_interval_max(profile).max(profile.first_interval);
     let silence = mean_interval.saturating_mul(profile.phi_threshold.ceil() as u32);
-    silence.saturating_add(profile.gossip_interval * GRACE_ROUNDS_MAX + profile.idle_timeout)
+    silence.saturating_add(grace_max(profile) + profile.idle_timeout)
+}
+
+/// What shows that a member still runs, although it counts as dead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SignOfLife {
+    /// Something has come from its address. It may be unable to receive.
+    Packet,
+    /// It has proved its name in reply to this node.
+    Answer,
 }
 
 /// The failure detector's verdict on one incarnation.
@@ -58,7 +67,7 @@ struct Live {
 impl Suspicions {
     /// Returns the observations, in which suspected members are still alive. It never revives a member.
     ///
-    /// `detections` must be sorted by name and incarnation.
+    /// `now` is the [running time](super::RunningTime). `detections` must be sorted by name and incarnation.
     pub(crate) fn review(&mut self, now: Duration, detections: Vec<Detection>) -> Vec<Observation> {
         let before = std::mem::take(self);
         let mut observations = Vec::with_capacity(detections.len());

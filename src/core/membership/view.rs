@@ -379,6 +379,11 @@ mod tests {
     impl View {
         /// Returns the view of `n0`. Its members `n0`, `n1` and so on have these states, and these further capabilities.
         pub(crate) fn example(members: &[(MemberState, &str)]) -> Self {
+            Self::example_of(0, members)
+        }
+
+        /// Like [`View::example`], for the member with this number.
+        pub(crate) fn example_of(me: usize, members: &[(MemberState, &str)]) -> Self {
             let mut all = BTreeMap::new();
             for (number, (state, more)) in members.iter().enumerate() {
                 let mut member = Member::example(name(number), *state);
@@ -387,7 +392,7 @@ mod tests {
                 all.insert(name(number), member);
             }
             let ring = Ring::build(all.keys().map(|name| (name.clone(), 100)), RingOptions::default());
-            Self::new(name(0), all, Arc::new(ring), Duration::ZERO)
+            Self::new(name(me), all, Arc::new(ring), Duration::ZERO)
         }
     }
 

@@ -232,19 +232,21 @@ async fn one_connection_serves_both_directions() {
 }
 
 #[tokio::test]
-async fn after_a_pause_longer_than_connections_live_they_are_made_anew() {
-    let (a, b) = pair();
-    let peer = a.net.peer(b.net.advertise(), None).await.unwrap();
-    tokio::time::pause();
-    tokio::time::advance(Profile::local().idle_timeout * 2).await;
-    tokio::time::resume();
-    let reason = peer.connection.closed().await;
-    assert!(matches!(reason, ConnectionError::LocallyClosed | ConnectionError::ApplicationClosed(_)), "{reason}");
-    let again = a.net.peer(b.net.advertise(), None).await.unwrap();
-    again.call(Vouch { keys: vec![], ring: 0 }, TIMEOUT).await.unwrap();
+async fn a_connection_outlasts_a_stall_of_both_ends_but_not_a_long_suspension() {
+    for (idle_timeouts, is_kept) in [(2, true), (20, false)] {
+        let (a, b) = pair();
+        let peer = a.net.peer(b.net.advertise(), None).await.unwrap();
+        advance(Profile::local().idle_timeout * idle_timeouts).await;
+        if !is_kept {
+            peer.connection.closed().await;
+        }
+        let again = a.net.peer(b.net.advertise(), None).await.unwrap();
+        again.call(Vouch { keys: vec![], ring: 0 }, TIMEOUT).await.unwrap();
+        assert_eq!(Arc::ptr_eq(&peer, &again), is_kept);
+    }
 }
 
-/// Makes the clock jump, by less than what counts as a pause of the process.
+/// Makes the clock jump.
 async fn advance(by: Duration) {
     tokio::time::pause();
     tokio::time::advance(by).await;

@@ -13,17 +13,16 @@ use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use super::waiting_calls::WaitingCalls;
 use crate::{
     core::{
-        app::{Group, report::AppReport},
+        app::{Group, call_budget, report::AppReport},
         membership::{Absences, Capability, ServiceId, Services, StoreReport},
     },
     encoding::id_shape::IdShape,
     key::Key,
 };
 
-/// The most calls that may wait for one node's actors. Each takes a few kilobytes.
-pub(crate) const ACTOR_CALLS_MAX: usize = 200_000;
 /// How many actors a report reads under one lock.
 pub(crate) const REPORT_SLICE_ACTORS: usize = 1_024;
 const WATCH_REQUESTS_MAX: usize = 32;
@@ -46,7 +45,9 @@ pub(crate) struct ServiceState {
     /// The id of the next call to an actor. It starts at random, so that callers differ.
     pub(super) call_ids: OnceLock<AtomicU64>,
     /// The calls that wait for this node's actors.
-    pub(crate) actor_calls: Arc<Semaphore>,
+    pub(crate) hosted_calls: Arc<WaitingCalls>,
+    /// The calls of this node that wait for any actor.
+    pub(crate) own_calls: Arc<WaitingCalls>,
     pub(crate) is_hosting: AtomicBool,
     /// See [`Capability::NEWCOMER`].
     pub(crate) is_newcomer: AtomicBool,
@@ -93,7 +94,8 @@ impl Default for ServiceState {
             stores: Mutex::default(),
             reporters: Mutex::default(),
             store_obstacles: watch::Sender::default(),
-            actor_calls: Arc::new(Semaphore::new(ACTOR_CALLS_MAX)),
+            hosted_calls: WaitingCalls::new(call_budget::AT_HOST),
+            own_calls: WaitingCalls::new(call_budget::AT_CALLER),
             is_hosting: AtomicBool::new(true),
             is_newcomer: AtomicBool::new(false),
             idle_types: Mutex::default(),

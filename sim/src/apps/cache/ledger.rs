@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::env::{
-    Disturbance::{Crash, Estranged, Etcd, Machine, Members, Network, Pause},
+    Disturbance::{Crash, Estranged, Etcd, Machine, Members, Network, Pause, Suspicion},
     Env, FaultClass,
 };
 
@@ -23,11 +23,14 @@ pub(super) struct Invalidation {
     version: u64,
     began: Duration,
     machine: usize,
+    /// Whether it has skipped only members that had stepped aside. No stall excuses a stale read then.
+    has_reached_all: bool,
 }
 
 pub(super) fn acknowledge(env: &Env, key: u8, version: u64, began: Duration) {
     env.event(format_args!("invalidated row {key} for version {version}"));
-    let invalidation = Invalidation { version, began, machine: env.machine() };
+    let has_reached_all = !env.had(&[Suspicion(env.machine()), Network, Etcd, Crash], began.saturating_sub(AFTERMATH));
+    let invalidation = Invalidation { version, began, machine: env.machine(), has_reached_all };
     env.record(|all: &mut Acknowledged| all.0.entry(key).or_default().push(invalidation));
 }
 
@@ -48,7 +51,10 @@ pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began:
     let is_in_reach = |invalidation: &&Invalidation| {
         !env.had(&[Estranged { reader: env.machine(), writer: invalidation.machine }], began)
     };
-    invalidations.iter().rev().filter(is_in_reach).find(is_binding).map_or(0, |invalidation| invalidation.version)
+    let counts = |invalidation: &&Invalidation| {
+        invalidation.has_reached_all || (is_in_reach(invalidation) && is_binding(invalidation))
+    };
+    invalidations.iter().rev().find(counts).map_or(0, |invalidation| invalidation.version)
 }
 
 /// Returns whether all members have agreed on each other since `since`.

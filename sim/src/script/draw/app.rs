@@ -8,7 +8,7 @@ use rand::{
     seq::{IndexedRandom, SliceRandom},
 };
 
-use super::{aimed, one_fault, parts::ms, pods};
+use super::{aimed, one_fault, parts::ms, pods, stalls};
 use crate::{
     model::Link,
     script::{BuiltinApp, Cluster, ETCD_MEMBERS, Fault, FaultKind, Left, Name, Script, Sickness, SicknessKind},
@@ -18,6 +18,9 @@ use crate::{
 const FORMING: Duration = Duration::from_secs(5);
 /// Long enough for the backoff of a crashing handler to leave calm periods, after the other faults have ended.
 const BACKLOG_LASTS: Duration = Duration::from_secs(120);
+
+/// Long enough for several machines to step aside, and for a grace period after that.
+const STALLS_LAST: Duration = Duration::from_secs(65);
 
 /// The faults under which an [`App`](crate::App) runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -111,8 +114,22 @@ pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Scri
         if faults == Faults::All && rng.random_bool(if is_durable { 0.7 } else { 0.25 }) {
             aimed::add(seed, &mut script);
         }
+        if !is_durable && faults == Faults::All && !wanted.has_etcd && rng.random_bool(0.3) {
+            script.lasts = STALLS_LAST;
+            only_stall(rng.random_range(2..=4), rng, &mut script);
+        }
     }
     script
+}
+
+/// Replaces all faults with the stalls of some of so many machines. They must cost neither state nor an invalidation.
+fn only_stall(machines: usize, rng: &mut StdRng, script: &mut Script) {
+    script.cluster.nodes = machines;
+    script.cluster.later = 0;
+    script.cluster.upgrade = false;
+    script.sicknesses.clear();
+    script.triggers.clear();
+    script.faults = stalls::draw(rng, script.machines(), script.lasts * 9 / 10);
 }
 
 fn vary_builtin(rng: &mut StdRng, shape: &AppShape, script: &mut Script) {
@@ -135,6 +152,10 @@ pub(crate) fn draw_app(seed: u64, shape: &AppShape) -> Script {
     script.cluster.pods = shape.faults != Faults::Deployments && StdRng::seed_from_u64(seed).random_bool(0.4);
     if shape.faults == Faults::All {
         aimed::add(seed, &mut script);
+        let rng = &mut StdRng::seed_from_u64(seed.rotate_left(47));
+        if shape.machines > 1 && !shape.has_upgrade && script.lasts >= 4 * FORMING && rng.random_bool(0.08) {
+            only_stall(shape.machines, rng, &mut script);
+        }
     }
     script
 }

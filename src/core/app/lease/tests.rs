@@ -13,13 +13,14 @@ struct Node {
     group: Group,
     now: Duration,
     registered_until: Option<Duration>,
+    returns: u32,
 }
 
 impl Node {
     /// Returns a member that has compared numbers with peers in these states.
     fn beside(peers: &[MemberState]) -> Self {
         let standing = Standing::new(Duration::ZERO, &Profile::lan(), 1 << 20);
-        let mut node = Self { standing, group: group(peers), now: Duration::ZERO, registered_until: None };
+        let mut node = Self { standing, group: group(peers), now: Duration::ZERO, registered_until: None, returns: 0 };
         node.renew();
         node.compare();
         node
@@ -27,8 +28,9 @@ impl Node {
 
     fn renew(&mut self) -> Access {
         let lease = self.standing.renew(self.now, &self.group, self.registered_until);
+        self.returns += u32::from(lease.has_returned);
         let access = self.standing.access(&self.group);
-        assert_eq!(lease.is_some(), access == Access::Granted);
+        assert_eq!(lease.until.is_some(), access == Access::Granted);
         access
     }
 
@@ -39,8 +41,8 @@ impl Node {
 
     fn compare(&mut self) -> Access {
         let (_, epoch) = self.standing.coherence.unverified();
-        for peer in self.group.peers() {
-            self.standing.verified(peer, epoch);
+        for peer in self.standing.awaited() {
+            self.standing.verified(&peer, epoch);
         }
         self.renew()
     }
@@ -93,7 +95,7 @@ fn an_unregistered_member_has_a_lease_only_while_its_group_has_promised() {
     let mut node = Node::beside(&[Serving]);
     node.registered_until = Some(Duration::from_secs(1));
     assert_eq!(node.run(1_000), Access::Wait);
-    node.standing.confirm(&node.group, Duration::from_secs(4));
+    node.standing.registration.confirm(&node.group, Duration::from_secs(4));
     assert_eq!(node.run(2_800), Access::Granted);
     assert_eq!(node.see(&[Dead]), Access::Wait);
     assert_eq!(node.see(&[Serving]), Access::Wait);
@@ -109,12 +111,12 @@ fn an_unregistered_member_has_a_lease_only_while_its_group_has_promised() {
 fn a_promise_forbids_skipping_its_peer_until_it_ends() {
     let mut node = Node::beside(&[Serving]);
     let peer = node.group.peers().next().unwrap().clone();
-    node.standing.promise(peer, Duration::from_secs(3));
-    assert!(node.standing.keeps_promises(&node.group));
+    node.standing.registration.promise(peer, Duration::from_secs(3));
+    assert!(node.standing.registration.keeps_promises(&node.group));
     node.see(&[Dead]);
-    assert!(!node.standing.keeps_promises(&node.group));
+    assert!(!node.standing.registration.keeps_promises(&node.group));
     node.run(3_000);
-    assert!(node.standing.keeps_promises(&node.group));
+    assert!(node.standing.registration.keeps_promises(&node.group));
 }
 
 #[test]
@@ -122,13 +124,20 @@ fn losing_all_peers_after_a_gap_causes_doubt_until_ten_seconds_have_no_gap() {
     let mut node = Node::beside(&[Serving, Serving]);
     node.stand_still(2_000);
     node.see(&[Serving, Dead]);
-    assert!(!node.standing.is_in_doubt());
+    assert!(node.standing.is_in_doubt(&node.group));
     assert_eq!(node.see(&[Dead, Dead]), Access::Wait);
     assert_eq!(node.stand_still(60_000), Access::Bypass);
     node.run(9_800);
-    assert!(node.standing.is_in_doubt());
+    assert!(node.standing.is_in_doubt(&node.group));
     assert_eq!(node.run(200), Access::Granted);
     assert_eq!(node.stand_still(2_000), Access::Granted);
+}
+
+#[test]
+fn a_long_gap_causes_doubt_about_earlier_deaths_too() {
+    let mut node = Node::beside(&[Serving]);
+    node.see(&[Dead]);
+    assert_eq!([2_000, 3_000].map(|gap_ms| node.stand_still(gap_ms)), [Access::Granted, Access::Wait]);
 }
 
 #[test]
@@ -136,9 +145,9 @@ fn meeting_a_peer_ends_the_doubt() {
     let mut node = Node::beside(&[Serving]);
     node.stand_still(2_000);
     node.see(&[Dead]);
-    assert!(node.standing.is_in_doubt());
+    assert!(node.standing.is_in_doubt(&node.group));
     node.see(&[Serving]);
-    assert!(!node.standing.is_in_doubt());
+    assert!(!node.standing.is_in_doubt(&node.group));
     node.compare();
     assert_eq!(node.see(&[Dead]), Access::Granted);
 }
@@ -159,30 +168,38 @@ fn late_rounds_earlier_deaths_goodbyes_and_etcd_cause_no_doubt() {
 }
 
 #[test]
-fn a_member_that_steps_aside_serves_nothing_and_keeps_its_values_beside_a_witness() {
+fn a_member_that_steps_aside_serves_nothing_and_drops_its_values_when_it_returns() {
     let mut node = Node::beside(&[Serving]);
     for announced in ["aside", "aside,absent:cache:a:1:"] {
         node.group = group_announcing(announced, &[Serving]);
         assert_eq!(node.compare(), Access::Bypass);
-        assert!(node.standing.is_absent(&node.group) && !node.standing.take_outdated_values());
+        assert!(node.standing.is_absent(&node.group) && node.returns == 0);
     }
     assert_eq!(node.see(&[Serving]), Access::Wait);
-    assert!(!node.standing.is_absent(&node.group));
     assert_eq!(node.compare(), Access::Granted);
-    assert!(!node.standing.take_outdated_values());
+    assert!(!node.standing.is_absent(&node.group) && node.returns == 1);
 }
 
 #[test]
-fn a_member_returns_without_values_if_its_witness_is_gone_before_they_have_compared_numbers() {
-    for is_gone_early in [true, false] {
-        let mut node = Node::beside(&[Serving, Dead]);
-        node.group = group_announcing("aside", &[if is_gone_early { Dead } else { Serving }, Serving]);
-        assert_eq!(node.compare(), Access::Bypass);
-        assert_eq!(node.see(&[Serving, Serving]), Access::Wait);
-        assert_eq!(node.standing.take_outdated_values(), is_gone_early);
-        node.see(&[Left, Serving]);
-        assert_eq!(node.standing.take_outdated_values(), !is_gone_early);
-    }
+fn a_member_that_returns_alone_is_in_doubt_for_ten_seconds() {
+    let mut node = Node::beside(&[Serving]);
+    node.group = group_announcing("aside", &[Dead]);
+    node.run(20_000);
+    node.see(&[Dead]);
+    assert_eq!(node.run(9_800), Access::Bypass);
+    assert_eq!(node.run(200), Access::Granted);
+}
+
+#[test]
+fn a_member_asks_an_absent_one_only_after_a_gap_of_its_own() {
+    let mut node = Node::beside(&[Serving]);
+    let view = View::example(&[(Serving, "cache/a/1"), (Serving, "cache/a/1,aside,absent:cache:a:1:")]);
+    node.group = Group::new(view.into(), &ServiceId { name: "cache/a".to_owned(), version: 1 });
+    assert_eq!(node.run(1_000), Access::Granted);
+    assert!(node.standing.awaited().is_empty());
+    assert_eq!(node.stand_still(2_000), Access::Wait);
+    assert!(node.standing.is_in_doubt(&node.group));
+    assert_eq!(node.compare(), Access::Granted);
 }
 
 #[test]
@@ -204,7 +221,7 @@ fn a_member_stays_until_all_peers_have_what_it_has_applied_alone() {
 fn two_short_gaps_in_a_row_end_the_lease_once() {
     let mut node = Node::beside(&[Serving]);
     assert_eq!(node.stand_still(500), Access::Granted);
-    assert_eq!(node.standing.renew(node.now, &node.group, None), Some(node.now + Duration::from_millis(400)));
+    assert_eq!(node.standing.renew(node.now, &node.group, None).until, Some(node.now + Duration::from_millis(400)));
     assert_eq!(node.stand_still(500), Access::Wait);
     node.compare();
     assert_eq!(node.stand_still(500), Access::Granted);

@@ -29,7 +29,7 @@ impl Node {
     fn pass(&mut self, seconds: u32, has_stalled: bool, substitute: Substitute) -> bool {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            self.stalls.start_round(self.now, has_stalled, || substitute);
+            self.stalls.start_round(self.now, has_stalled.then_some(Duration::from_secs(1)), || substitute);
         }
         self.stalls.is_aside()
     }
@@ -44,12 +44,24 @@ fn only_a_series_of_stalls_beside_a_ready_substitute_makes_a_node_step_aside() {
     let mut node = Node::new();
     for _ in 0..5 {
         assert!(!node.stall(2, Substitute::Ready));
-        node.run(10, Substitute::Ready);
+        node.run(14, Substitute::Ready);
     }
     for substitute in [Substitute::Staying, Substitute::Silent, Substitute::None] {
         assert!(!node.stall(60, substitute));
     }
     assert!(node.stall(1, Substitute::Ready));
+}
+
+#[test]
+fn periodic_stalls_count_by_their_share_of_the_time_and_keep_the_node_aside() {
+    for (length, period, counts) in [(5, 16, true), (5, 60, true), (2, 25, true), (1, 16, false), (30, 100, false)] {
+        let mut node = Node::new();
+        for number in 1..10 {
+            node.now += Duration::from_secs(length.into());
+            node.stalls.start_round(node.now, Some(Duration::from_secs(length.into())), || Substitute::Ready);
+            assert_eq!(node.run(period - length, Substitute::Ready), counts && number >= 3, "{length} s in {period} s");
+        }
+    }
 }
 
 #[test]

@@ -1,0 +1,113 @@
+//! Closes the connections on which nothing arrives.
+//!
+//! QUIC's idle timeout cannot do that. Where tasks wait long for their turn, it fires while the peer's packets are still unread. So it is
+//! set much longer, and silence is counted here in looks, each of which takes a turn.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{errors::code, transport::QUIC_IDLE_TIMEOUTS};
+
+/// The looks within an idle timeout.
+const LOOKS: u32 = 12;
+/// A peer that has just come back from a silence may stay silent for this many times as long,
+const PATIENCE_PER_SILENCE: u32 = 4;
+/// up to this many idle timeouts.
+const PATIENCE_MAX: u32 = 5;
+
+/// The open connections of a node.
+#[derive(Debug)]
+pub(super) struct Pulses {
+    interval: Duration,
+    is_late: AtomicBool,
+    all: Mutex<Vec<(quinn::Connection, Pulse)>>,
+}
+
+/// The recent silences of one connection, in looks.
+#[derive(Debug, Default)]
+struct Pulse {
+    datagrams: u64,
+    silence: u32,
+    patience: u32,
+}
+
+impl Pulse {
+    /// Takes in how many datagrams have arrived so far. Returns false if the peer has been silent for too long.
+    fn look(&mut self, datagrams: u64) -> bool {
+        if std::mem::replace(&mut self.datagrams, datagrams) == datagrams {
+            self.silence += 1;
+        } else {
+            let earned = std::mem::take(&mut self.silence).saturating_mul(PATIENCE_PER_SILENCE);
+            self.patience = earned.max(self.patience.saturating_sub(1)).min(LOOKS * PATIENCE_MAX);
+        }
+        self.silence < LOOKS.max(self.patience)
+    }
+}
+
+impl Pulses {
+    pub(super) fn new(idle_timeout: Duration) -> Self {
+        Self { interval: idle_timeout / LOOKS, is_late: AtomicBool::new(false), all: Mutex::default() }
+    }
+
+    /// Begins to watch a new connection. A slow handshake counts as its first silence.
+    pub(super) fn watch(&self, connection: quinn::Connection, handshake_time: Duration) {
+        let silence = handshake_time.div_duration_f32(self.interval) as u32;
+        self.all().push((connection, Pulse { silence, ..Pulse::default() }));
+    }
+
+    /// Returns whether the latest look came a whole interval late.
+    pub(super) fn is_late(&self) -> bool {
+        self.is_late.load(Relaxed)
+    }
+
+    pub(super) async fn close_silent_connections(self: Arc<Self>, stop: CancellationToken) {
+        let mut looked = Instant::now();
+        while stop.run_until_cancelled(sleep(self.interval)).await.is_some() {
+            let away = std::mem::replace(&mut looked, Instant::now()).elapsed();
+            self.is_late.store(away >= 2 * self.interval, Relaxed);
+            // QUIC would take a suspension for a round trip, and pace the connection by that.
+            let was_suspended = away >= self.interval * LOOKS * QUIC_IDLE_TIMEOUTS;
+            self.all().retain_mut(|(connection, pulse)| {
+                if was_suspended || !pulse.look(connection.stats().udp_rx.datagrams) {
+                    connection.close(code::SILENT, b"nothing has arrived for too long");
+                }
+                connection.close_reason().is_none()
+            });
+        }
+        self.all().clear();
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<(quinn::Connection, Pulse)>> {
+        self.all.lock().expect("no panic under this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns after how many silent looks a connection is closed, if it has had these silences before.
+    fn closed_after(silences: &[u32]) -> Option<u32> {
+        let mut pulse = Pulse::default();
+        for (silence, datagrams) in silences.iter().zip(0..) {
+            assert!((0..*silence).all(|_| pulse.look(datagrams)) && pulse.look(datagrams + 1));
+        }
+        (1..1_000).find(|_| !pulse.look(silences.len() as u64))
+    }
+
+    #[test]
+    fn only_a_peer_that_has_just_been_late_gets_more_than_the_idle_timeout() {
+        assert_eq!(closed_after(&[3; 10]), Some(LOOKS));
+        assert_eq!(closed_after(&[10]), Some(40));
+        assert_eq!(closed_after(&[10, 25]), Some(LOOKS * PATIENCE_MAX));
+        assert_eq!(closed_after(&[&[10][..], &[0; 30]].concat()), Some(LOOKS));
+    }
+}

@@ -1,0 +1,41 @@
+//! Timeouts that do not blame others for this process's own lateness.
+//!
+//! They pass in steps, and each step needs a turn of the runtime. So a stall counts as one step, and where tasks wait long for their
+//! turn, the awaited work gets many turns too.
+
+use std::time::Duration;
+
+const STEPS: u32 = 32;
+
+/// Sleeps for `duration`, plus the time by which its steps are late.
+pub(crate) async fn sleep(duration: Duration) {
+    for _ in 0..STEPS {
+        tokio::time::sleep(duration / STEPS).await;
+    }
+}
+
+/// Returns the output of `work`, or `None` if a [`sleep`] of `limit` ends first.
+pub(crate) async fn timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        output = work => Some(output),
+        () = sleep(limit) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, advance};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_counts_as_one_step() {
+        for (stall, expected) in [(0, 32), (100, 131)] {
+            let began = Instant::now();
+            let waiting = timeout(Duration::from_secs(32), std::future::pending::<()>());
+            let (output, ()) = tokio::join!(biased; waiting, advance(Duration::from_secs(stall)));
+            assert_eq!((output, began.elapsed().as_secs()), (None, expected));
+        }
+    }
+}
