@@ -25,7 +25,7 @@ use super::{
 use crate::{
     core::membership::Obstacle,
     key::NodeName,
-    util::{codec, patience},
+    util::{codec, running_time},
 };
 
 /// The minimum and maximum backoff after a failed dial. With the handshake timeout, they let a node use a restored link
@@ -129,7 +129,7 @@ impl Net {
 
     async fn dial(self: Arc<Self>, address: SocketAddr, failures: u32) -> Result<Arc<Peer>, DialError> {
         let advertised = self.advertise();
-        let attempt = patience::timeout(DIAL_TIMEOUT, self.handshake(address, self.silence_max));
+        let attempt = running_time::timeout(DIAL_TIMEOUT, self.handshake(address, self.silence_max));
         let began = Instant::now();
         let outcome = tokio::select! {
             outcome = attempt => outcome.unwrap_or_else(|| {
@@ -198,7 +198,7 @@ impl Net {
             .endpoint
             .connect_with(self.client(), address, "datad")
             .map_err(|error| unreachable((Obstacle::Other, error.to_string())))?;
-        if patience::timeout(silence_max, connecting.handshake_data()).await.is_none() {
+        if running_time::timeout(silence_max, connecting.handshake_data()).await.is_none() {
             return Err(unreachable((Obstacle::Timeout, format!("no answer: nothing received for {silence_max:?}"))));
         }
         let connection = connecting.await.map_err(|error| unreachable(refusal::explain(&error)))?;
@@ -283,7 +283,7 @@ impl Net {
     }
 
     /// Closes `old`, which `new` replaces, unless its other end is still there: requests in
-    /// progress on it then go on. An idle connection costs little.
+    /// progress on it then go on. The [watch](super::pulse) closes it if it becomes surplus.
     ///
     /// Requests on a dead connection do not wait for its idle timeout: QUIC ends idle connections
     /// silently, and waits ever longer before it repeats unacknowledged packets.
@@ -296,7 +296,7 @@ impl Net {
         let timeout = self.silence_max / 3;
         self.tasks.spawn(async move {
             let question = Vouch { keys: Vec::new(), ring: 0 };
-            let reply = patience::timeout(timeout, old.call(question, Duration::MAX)).await;
+            let reply = running_time::timeout(timeout, old.call(question, Duration::MAX)).await;
             if reply.is_none_or(|reply| reply.is_err_and(|error| !error.was_answered())) {
                 debug!(peer = %old.name, "an older connection is dead");
                 close(&old);

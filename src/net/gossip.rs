@@ -30,7 +30,7 @@ impl Net {
         };
         // One message is enough to start an exchange. Otherwise each round would add a task for a member that is down.
         let awaits_dial = !self.is_connected(address);
-        if awaits_dial && !self.gossip_dials().insert(address) {
+        if awaits_dial && (self.is_answering_slowly(address) || !self.gossip_dials().insert(address)) {
             return;
         }
         self.gossip_largest.fetch_max(message.len() as u64, Ordering::Relaxed);

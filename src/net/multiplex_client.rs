@@ -122,6 +122,10 @@ impl Multiplexer {
         Replies { id, multiplexer: self.clone(), replies }
     }
 
+    pub(super) fn has_calls(&self) -> bool {
+        !self.state().waiting.is_empty()
+    }
+
     async fn run(self: Arc<Self>, connection: quinn::Connection) {
         let not_handled = CallError::Refused(Rejection::Overloaded);
         let error = match self.exchange(&connection).await {

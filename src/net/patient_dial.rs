@@ -19,7 +19,7 @@ use super::{
 use crate::{
     core::membership::{Obstacle, SignOfLife},
     key::NodeName,
-    util::patience,
+    util::running_time,
 };
 
 impl Net {
@@ -53,6 +53,11 @@ impl Net {
         }
     }
 
+    /// Returns whether a patient dial has got an answer. Further dials would only take the time that the node needs to finish it.
+    pub(super) fn is_answering_slowly(&self, address: SocketAddr) -> bool {
+        self.patient_dials().get(&address).is_some_and(|heard| !heard.names.is_empty())
+    }
+
     /// Records that the start of a handshake has come from `address`.
     pub(super) fn note_packet(&self, address: SocketAddr) {
         if let Some(heard) = self.patient_dials().get_mut(&address) {
@@ -72,7 +77,7 @@ impl Net {
         let hello = self.hello();
         let began = Instant::now();
         let limit = ACCEPT_TIMEOUT + self.grace;
-        let Some(Ok(peer)) = patience::timeout(limit, self.handshake(address, limit)).await else { return };
+        let Some(Ok(peer)) = running_time::timeout(limit, self.handshake(address, limit)).await else { return };
         // This node's address or incarnation may have changed meanwhile.
         if hello == self.hello() {
             self.keep(address, peer.clone());

@@ -152,6 +152,13 @@ impl Peer {
         u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
+    /// Whether a call to a service or a data request of this node is in progress.
+    pub(super) fn awaits_replies(&self) -> bool {
+        let StreamLimits { clients, exports, parts, .. } = &self.rooms;
+        [clients, exports, parts].iter().any(|streams| streams.taken() > 0)
+            || [&self.small_requests, &self.large_requests].iter().any(|calls| calls.has_calls())
+    }
+
     /// Whether the connection is still good.
     pub(crate) fn is_open(&self) -> bool {
         self.connection.close_reason().is_none()

@@ -1,11 +1,14 @@
-//! Closes the connections on which nothing arrives.
+//! Closes the connections on which nothing arrives, and surplus ones.
 //!
 //! QUIC's idle timeout cannot do that. Where tasks wait long for their turn, it fires while the peer's packets are still unread. So it is
 //! set much longer, and silence is counted here in looks, each of which takes a turn.
+//!
+//! Dials that cross leave two connections, and each end uses one. Slow handshakes can leave more.
 
 use std::{
+    collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -14,7 +17,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{errors::code, transport::QUIC_IDLE_TIMEOUTS};
+use super::{errors::code, peer::Peer, transport::QUIC_IDLE_TIMEOUTS};
 
 /// The looks within an idle timeout.
 const LOOKS: u32 = 12;
@@ -22,13 +25,23 @@ const LOOKS: u32 = 12;
 const PATIENCE_PER_SILENCE: u32 = 4;
 /// up to this many idle timeouts.
 const PATIENCE_MAX: u32 = 5;
+/// One connection for each end.
+const CONNECTIONS_PER_PEER: usize = 2;
 
 /// The open connections of a node.
 #[derive(Debug)]
 pub(super) struct Pulses {
     interval: Duration,
     is_late: AtomicBool,
-    all: Mutex<Vec<(quinn::Connection, Pulse)>>,
+    all: Mutex<Vec<Watched>>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    peer: Weak<Peer>,
+    pulse: Pulse,
+    /// The frames that its streams had carried at the last search for surplus connections.
+    stream_frames: u64,
 }
 
 /// The recent silences of one connection, in looks.
@@ -58,9 +71,13 @@ impl Pulses {
     }
 
     /// Begins to watch a new connection. A slow handshake counts as its first silence.
-    pub(super) fn watch(&self, connection: quinn::Connection, handshake_time: Duration) {
+    pub(super) fn watch(&self, peer: &Arc<Peer>, handshake_time: Duration) {
         let silence = handshake_time.div_duration_f32(self.interval) as u32;
-        self.all().push((connection, Pulse { silence, ..Pulse::default() }));
+        self.all().push(Watched {
+            peer: Arc::downgrade(peer),
+            pulse: Pulse { silence, ..Pulse::default() },
+            stream_frames: 0,
+        });
     }
 
     /// Returns whether the latest look came a whole interval late.
@@ -70,22 +87,47 @@ impl Pulses {
 
     pub(super) async fn close_silent_connections(self: Arc<Self>, stop: CancellationToken) {
         let mut looked = Instant::now();
+        let mut looks = 0;
         while stop.run_until_cancelled(sleep(self.interval)).await.is_some() {
             let away = std::mem::replace(&mut looked, Instant::now()).elapsed();
             self.is_late.store(away >= 2 * self.interval, Relaxed);
             // QUIC would take a suspension for a round trip, and pace the connection by that.
             let was_suspended = away >= self.interval * LOOKS * QUIC_IDLE_TIMEOUTS;
-            self.all().retain_mut(|(connection, pulse)| {
+            self.all().retain_mut(|Watched { peer, pulse, .. }| {
+                let Some(peer) = peer.upgrade() else { return false };
+                let connection = &peer.connection;
                 if was_suspended || !pulse.look(connection.stats().udp_rx.datagrams) {
                     connection.close(code::SILENT, b"nothing has arrived for too long");
                 }
-                connection.close_reason().is_none()
+                peer.is_open()
             });
+            looks = (looks + 1) % LOOKS;
+            if looks == 0 {
+                self.close_surplus();
+            }
         }
-        self.all().clear();
     }
 
-    fn all(&self) -> MutexGuard<'_, Vec<(quinn::Connection, Pulse)>> {
+    /// Closes the connections that neither end has used for an idle timeout, if their peer has too many.
+    fn close_surplus(&self) {
+        let mut by_peer = BTreeMap::<_, Vec<_>>::new();
+        for watched in self.all().iter_mut() {
+            let Some(peer) = watched.peer.upgrade() else { continue };
+            let stats = peer.connection.stats();
+            let frames = stats.frame_rx.stream + stats.frame_tx.stream;
+            let is_quiet = std::mem::replace(&mut watched.stream_frames, frames) == frames;
+            // This function has one reference, and the task that accepts its streams another.
+            let is_unused = is_quiet && Arc::strong_count(&peer) <= 2 && !peer.awaits_replies();
+            by_peer.entry(peer.name.clone()).or_default().push(is_unused.then_some(peer));
+        }
+        for connections in by_peer.values().filter(|connections| connections.len() > CONNECTIONS_PER_PEER) {
+            for unused in connections.iter().flatten() {
+                unused.connection.close(code::SUPERSEDED, b"superseded");
+            }
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Watched>> {
         self.all.lock().expect("no panic under this lock")
     }
 }

@@ -29,9 +29,8 @@ use crate::{
     core::membership::Obstacle,
     util::{
         codec::{self, CodecError, FRAME_BYTES_MAX, OPENING_BYTES_MAX},
-        patience,
         rate_limiter::subscriber,
-        trace,
+        running_time, trace,
     },
 };
 
@@ -103,9 +102,9 @@ impl Net {
 
     /// Completes when an incoming handshake has taken too long.
     async fn handshake_timeout(&self) {
-        patience::sleep(ACCEPT_TIMEOUT).await;
+        running_time::sleep(ACCEPT_TIMEOUT).await;
         if !self.has_many_handshakes() {
-            patience::sleep(self.grace).await;
+            running_time::sleep(self.grace).await;
         }
     }
 
@@ -172,7 +171,7 @@ impl Net {
 
     /// Answers the streams that `peer`, kept for `address`, opens, until the connection ends.
     pub(super) fn spawn_streams(self: &Arc<Self>, address: SocketAddr, peer: Arc<Peer>, handshake_time: Duration) {
-        self.pulses.watch(peer.connection.clone(), handshake_time);
+        self.pulses.watch(&peer, handshake_time);
         let net = self.clone();
         let span = debug_span!("peer", name = %peer.name);
         // When all gossip of the peer so far will be within its rate.
@@ -237,7 +236,7 @@ async fn recv_gossip(
     peer: Arc<Peer>,
     mut recv: quinn::RecvStream,
 ) -> Result<(), CodecError> {
-    let read = patience::timeout(OPENING_TIMEOUT, recv.read_to_end(GOSSIP_BYTES_MAX)).await;
+    let read = running_time::timeout(OPENING_TIMEOUT, recv.read_to_end(GOSSIP_BYTES_MAX)).await;
     let message = read
         .ok_or_else(|| CodecError::Broken("read timed out".into()))?
         .map_err(|error| CodecError::Broken(error.to_string()))?;
@@ -252,7 +251,7 @@ async fn answer(
     mut send: quinn::SendStream,
     mut recv: quinn::RecvStream,
 ) -> Result<(), CodecError> {
-    let opening = patience::timeout(
+    let opening = running_time::timeout(
         OPENING_TIMEOUT,
         codec::read_frame_with::<StreamHeader, HeaderList>(&mut recv, OPENING_BYTES_MAX),
     );
@@ -289,7 +288,7 @@ async fn answer(
         }
         StreamHeader::Feed(position) => {
             let deltas = inbound.feed(&peer.name, position);
-            drop(inbound);
+            drop((inbound, peer));
             tell(deltas, send).await
         }
         StreamHeader::Watch => {
@@ -297,7 +296,7 @@ async fn answer(
                 let _ = send.reset(code::OVERLOADED);
                 return Ok(());
             };
-            drop(inbound);
+            drop((inbound, peer));
             tell(news, send).await
         }
         StreamHeader::Multiplex => multiplex_server::answer(inbound, &peer, send, None, recv).await,

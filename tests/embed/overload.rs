@@ -53,11 +53,19 @@ async fn nodes_whose_tasks_wait_seconds_for_their_turn_stay_together() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it takes gigabytes"]
 async fn an_actor_that_fills_the_limit_in_bytes_locks_out_no_other() {
-    let cluster = Cluster::with_config(1, patient(), |_, node| node.in_memory::<Printer>()).await.unwrap();
-    let [jammed, other] = [0, 1].map(|id| Printer::at(&cluster.client(0), &id));
-    let page = "x".repeat(250_000);
-    let mut calls = FuturesUnordered::from_iter((0..2_200).map(|_| jammed.jam(page.clone())));
-    let refused = calls.next().await.unwrap();
-    assert!(matches!(&refused, Err(CallError::NotApplied(text)) if text.contains("512 MiB")), "{refused:?}");
-    assert_eq!(other.print(page).await, Ok(250_000));
+    for (callers, refusal) in
+        [(1, "too many calls of this node wait"), (2, "too many calls wait for this node's actors")]
+    {
+        let cluster = Cluster::with_config(callers, patient(), |_, node| node.in_memory::<Printer>()).await.unwrap();
+        let printer = |node, id| Printer::at(&cluster.client(node), &id);
+        let page = "x".repeat(250_000);
+        let mut calls =
+            FuturesUnordered::from_iter((0..2_200).map(|number| printer(number % callers, 0).jam(page.clone())));
+        let refused = calls.next().await.unwrap();
+        let Err(CallError::NotApplied(text)) = &refused else { panic!("{refused:?}") };
+        assert!(text.contains(refusal) && text.contains("512 MiB"), "{text}");
+        for id in 1..10 {
+            assert_eq!(printer(0, id).print(page.clone()).await, Ok(250_000));
+        }
+    }
 }

@@ -14,7 +14,7 @@ pub(super) struct Demands(Option<Arc<Table>>);
 #[derive(Default)]
 struct Table(Mutex<BTreeMap<Bytes, watch::Sender<Demand>>>);
 
-/// What somebody has to do with a key.
+/// What a task does with a key.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Concern {
     /// The application or a peer waits for the value.
@@ -27,11 +27,13 @@ pub(super) enum Concern {
     Lead,
     /// A load waits for a slot.
     Queued,
+    /// A load has its slot.
+    Running,
 }
 
 /// The number of concerns of each kind.
 #[derive(Default, PartialEq, Eq)]
-struct Demand([usize; 5]);
+struct Demand([usize; 6]);
 
 /// One concern, until it is dropped.
 pub(super) struct Interest {
@@ -48,7 +50,7 @@ impl Demand {
 
     /// A leader goes on until its load has to queue, and after that has started.
     fn is_abandoned(&self) -> bool {
-        let is_wanted = self.has(Concern::Read) || self.has(Concern::Upkeep);
+        let is_wanted = self.has(Concern::Read) || self.has(Concern::Upkeep) || self.has(Concern::Running);
         !is_wanted && (self.has(Concern::Queued) || !self.has(Concern::Lead))
     }
 }
@@ -106,5 +108,26 @@ impl Drop for Interest {
         if *demand.borrow() == Demand::default() {
             demands.remove(&self.id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::{Concern::*, *};
+
+    #[test]
+    fn a_search_without_its_reader_ends_only_if_nothing_else_needs_the_key() {
+        let demands = Demands::new(true);
+        let id = Bytes::from("key");
+        let goes_on = |concerns: &[Concern]| {
+            let _interests = Vec::from_iter(concerns.iter().map(|concern| demands.add(&id, *concern)));
+            let (reader, _) = oneshot::channel::<()>();
+            demands.search(&id, reader, std::future::pending()).now_or_never().is_none()
+        };
+        assert!(!goes_on(&[]) && !goes_on(&[Lead, Queued]));
+        assert!(goes_on(&[Lead]) && [Read, Upkeep, Running].iter().all(|other| goes_on(&[Lead, Queued, *other])));
+        assert!(demands.0.as_ref().unwrap().lock().is_empty());
     }
 }

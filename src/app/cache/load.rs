@@ -11,7 +11,7 @@ use tracing::{Instrument, debug, error, error_span, field::Empty, warn};
 
 use super::{
     codec::Value,
-    demand::Concern,
+    demand::{Concern, Interest},
     entry::Entry,
     error::CacheError,
     key::key_text,
@@ -44,7 +44,7 @@ impl Local {
 
     /// Waits until one more loader may run.
     pub(super) async fn await_slot(&self, gets: &[Get]) -> Result<Option<Arc<Slot>>, CacheError> {
-        let queued = Vec::from_iter(gets.iter().filter_map(|get| self.demands.add(&get.id, Concern::Queued)));
+        let queued = self.interests(gets, Concern::Queued);
         timeout(self.shared().context.config.request_timeout, self.slots.acquire(&queued)).await.map_err(|_| {
             let reason = format!("timed out waiting for one of max_concurrent_loads {}", self.subject(&gets[0]));
             self.failure(&gets[0], 0, reason)
@@ -60,6 +60,7 @@ impl Local {
     ) -> Vec<Option<Loaded>> {
         let shared = self.shared();
         let request_timeout = shared.context.config.request_timeout;
+        let _interests = self.interests(gets, Concern::Running);
         let number = self.counts.loads.fetch_add(gets.len() as u64, Relaxed);
         self.loads().running.insert(number, (shared.context.uptime(), gets[0].key.clone()));
         let _running = Running(self, number);
@@ -93,6 +94,10 @@ impl Local {
             }
             Err(reason) => vec![Some(Err(self.failure(&gets[0], gets.len(), reason))); gets.len()],
         }
+    }
+
+    fn interests(&self, gets: &[Get], concern: Concern) -> Vec<Interest> {
+        gets.iter().filter_map(|get| self.demands.add(&get.id, concern)).collect()
     }
 
     fn entry_of(&self, get: &Get, value: Option<Value>, own_ttl: Option<Duration>) -> Loaded {

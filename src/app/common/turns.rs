@@ -14,7 +14,7 @@ const HAS_VALUE: &str = "a turn has the value until it is dropped";
 pub(crate) struct Turns<T>(Mutex<State<T>>);
 
 struct State<T> {
-    /// `None` while it is somebody's turn.
+    /// `None` while a [`Turn`] has it.
     value: Option<T>,
     queue: Queue<oneshot::Sender<T>>,
 }
@@ -37,7 +37,7 @@ impl<T> Turns<T> {
         Arc::new(Self(Mutex::new(State { value: Some(value), queue: Queue::default() })))
     }
 
-    /// Returns the turn if it is nobody else's.
+    /// Returns the turn if it is free.
     pub(crate) fn try_take(self: &Arc<Self>) -> Option<Turn<T>> {
         let value = self.state().value.take()?;
         Some(Turn { turns: self.clone(), value: Some(value), wait: None })

@@ -33,7 +33,7 @@ use crate::{
     key::{Key, NodeName},
     provider::BoxError,
     runtime::Shared,
-    util::patience,
+    util::running_time,
     world,
 };
 
@@ -220,7 +220,7 @@ impl Driver {
         let Some(_counted) = self.host.instances.add_below(limit) else { return self.refuse_new(grant) };
         let overdue = async {
             self.must_stop().await;
-            patience::sleep(self.host.home.handoff_timeout).await;
+            running_time::sleep(self.host.home.handoff_timeout).await;
         };
         let started = tokio::select! {
             biased;
@@ -391,7 +391,7 @@ impl Driver {
             let _ = (&mut ended).await;
         };
         let limit = self.host.home.handoff_timeout;
-        let is_clean = patience::timeout(limit, graceful).await.is_some();
+        let is_clean = running_time::timeout(limit, graceful).await.is_some();
         if !is_clean {
             warn!(actor = self.name(), key = %self.key, ?limit, "killing an actor that exceeded the handoff timeout");
             instance.actor().kill();

@@ -8,7 +8,7 @@ use tokio::{sync::oneshot, time::timeout};
 use tracing::warn;
 
 use super::host::Host;
-use crate::{core::app::handoff::Place, key::Key, util::patience};
+use crate::{core::app::handoff::Place, key::Key, util::running_time};
 
 const CONCURRENT_MOVES: usize = 256;
 /// A move that takes longer, such as that of a busy actor, makes room for another one.
@@ -47,7 +47,7 @@ impl Host {
         self.home.shared.context.services.departing.cancelled().await;
         if self.home.is_departure_announced().await {
             let limit = self.home.handoff_timeout.saturating_mul(2);
-            while patience::timeout(limit, self.handed_off.notified()).await.is_some() {}
+            while running_time::timeout(limit, self.handed_off.notified()).await.is_some() {}
         } else {
             warn!(
                 actor = self.protocol.name(),

@@ -88,7 +88,7 @@ mod tests {
     const HANDLER_MS: u64 = 50;
 
     /// For 20 s, one waiter arrives every `gap_ms`. `timeout_ms` says by its number how long it waits; a delivery has none.
-    /// Returns the numbers in the order in which they were handled, each with whether somebody still waited for the end of that.
+    /// Returns the numbers in the order in which they were handled, each with whether its caller still waited for the end of that.
     fn handled(gap_ms: u64, timeout_ms: fn(u64) -> Option<u64>) -> Vec<(u64, bool)> {
         let start = tokio::time::Instant::now().into_std();
         let mut queue = Queue::default();

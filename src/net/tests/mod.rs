@@ -246,6 +246,23 @@ async fn a_connection_outlasts_a_stall_of_both_ends_but_not_a_long_suspension() 
     }
 }
 
+#[tokio::test]
+async fn of_many_connections_to_one_peer_only_those_in_use_stay() {
+    let (a, b) = pair();
+    let mut all = Vec::new();
+    for _ in 0..4 {
+        a.net.slots.lock().unwrap().clear();
+        all.push(a.net.peer(b.net.advertise(), None).await.unwrap().connection.clone());
+    }
+    while all.iter().filter(|connection| connection.close_reason().is_none()).count() > 2 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for (from, to) in [(&a, &b), (&b, &a)] {
+        let peer = from.net.peer(to.net.advertise(), None).await.unwrap();
+        peer.call(Vouch { keys: vec![], ring: 0 }, TIMEOUT).await.unwrap();
+    }
+}
+
 /// Makes the clock jump.
 async fn advance(by: Duration) {
     tokio::time::pause();

@@ -1,4 +1,4 @@
-//! Timeouts that do not blame others for this process's own lateness.
+//! Timeouts that count only the time in which this process runs.
 //!
 //! They pass in steps, and each step needs a turn of the runtime. So a stall counts as one step, and where tasks wait long for their
 //! turn, the awaited work gets many turns too.
