@@ -130,6 +130,7 @@ pub(crate) async fn complete_for_peer(
 /// Replaces the `unchecked` response about a partly held file with one that the origin has confirmed, unless it fails.
 async fn serve_partial(shared: &Arc<Shared>, key: &Key, request: &Parts, unchecked: Response<Body>) -> Routed {
     completeness::resume_refill(shared, key);
+    let is_fetched = unchecked.extensions().get::<ServedBy>().is_some_and(|served| served.outcome.is_from_origin());
     if completeness::starts_cold(shared, key, unchecked.headers()) {
         let asked_at = shared.context.uptime();
         let response = with_blocks(shared, key, request, unchecked).await?;
@@ -140,7 +141,7 @@ async fn serve_partial(shared: &Arc<Shared>, key: &Key, request: &Parts, uncheck
             return Ok(response);
         }
     }
-    let response = send_once(shared, key, request, provider::empty(), Some(Recheck::Partial)).await?;
+    let response = send_once(shared, key, request, provider::empty(), Some(Recheck::Partial { is_fetched })).await?;
     if response.headers().get(VALIDATION).is_some_and(|state| state == StaleReason::Deleted.label()) {
         return Err(RouteError::NotFound { key: key.clone() });
     }
@@ -152,8 +153,8 @@ async fn serve_partial(shared: &Arc<Shared>, key: &Key, request: &Parts, uncheck
 enum Recheck {
     /// The first response was older than this.
     Expired(Duration),
-    /// The file is only partly held.
-    Partial,
+    /// The file is only partly held. If the first response `is_fetched`, that fetch may still be running.
+    Partial { is_fetched: bool },
 }
 
 async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, recheck: Option<Recheck>) -> Routed {
@@ -161,13 +162,17 @@ async fn send_once(shared: &Arc<Shared>, key: &Key, parts: &Parts, body: Body, r
     if let Some(recheck) = recheck {
         let (max_age, serve_stale) = match recheck {
             Recheck::Expired(max_age) => (max_age, ServeStale::IfUpdateFails),
-            Recheck::Partial => (Duration::ZERO, ServeStale::IfCheckFails),
+            Recheck::Partial { .. } => (Duration::ZERO, ServeStale::IfCheckFails),
         };
         router.policy.max_age = Some((max_age, serve_stale));
         router.parts.headers.insert(MAX_AGE, max_age_value(max_age));
     }
     if let Some(response) = router.try_local() {
         return Ok(router.finish(here(shared), response));
+    }
+    if matches!(recheck, Some(Recheck::Partial { is_fetched: true })) {
+        // An early response would be the unconfirmed one again.
+        return router.run().await;
     }
     match cache_key(shared, key, &router) {
         Some(cache_key) => Box::pin(coalesce(shared, key, &cache_key, router)).await,
