@@ -22,9 +22,9 @@ use super::{errors::code, peer::Peer, transport::QUIC_IDLE_TIMEOUTS};
 /// The looks within an idle timeout.
 const LOOKS: u32 = 12;
 /// A peer that has just come back from a silence may stay silent for this many times as long,
-const PATIENCE_PER_SILENCE: u32 = 4;
+const GRACE_PER_SILENCE: u32 = 4;
 /// up to this many idle timeouts.
-const PATIENCE_MAX: u32 = 5;
+const GRACE_MAX: u32 = 5;
 /// One connection for each end.
 const CONNECTIONS_PER_PEER: usize = 2;
 
@@ -49,7 +49,8 @@ struct Watched {
 struct Pulse {
     datagrams: u64,
     silence: u32,
-    patience: u32,
+    /// The silence that it is allowed after earlier ones.
+    grace: u32,
 }
 
 impl Pulse {
@@ -58,10 +59,10 @@ impl Pulse {
         if std::mem::replace(&mut self.datagrams, datagrams) == datagrams {
             self.silence += 1;
         } else {
-            let earned = std::mem::take(&mut self.silence).saturating_mul(PATIENCE_PER_SILENCE);
-            self.patience = earned.max(self.patience.saturating_sub(1)).min(LOOKS * PATIENCE_MAX);
+            let earned = std::mem::take(&mut self.silence).saturating_mul(GRACE_PER_SILENCE);
+            self.grace = earned.max(self.grace.saturating_sub(1)).min(LOOKS * GRACE_MAX);
         }
-        self.silence < LOOKS.max(self.patience)
+        self.silence < LOOKS.max(self.grace)
     }
 }
 
@@ -149,7 +150,7 @@ mod tests {
     fn only_a_peer_that_has_just_been_late_gets_more_than_the_idle_timeout() {
         assert_eq!(closed_after(&[3; 10]), Some(LOOKS));
         assert_eq!(closed_after(&[10]), Some(40));
-        assert_eq!(closed_after(&[10, 25]), Some(LOOKS * PATIENCE_MAX));
+        assert_eq!(closed_after(&[10, 25]), Some(LOOKS * GRACE_MAX));
         assert_eq!(closed_after(&[&[10][..], &[0; 30]].concat()), Some(LOOKS));
     }
 }

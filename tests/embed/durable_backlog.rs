@@ -10,7 +10,10 @@ use std::{
 
 use datad_gossip::{
     Client, Durable, DurableError,
-    durable_actors::{Context, MemoryStore, PendingMessage, SendError},
+    durable_actors::{
+        Context, MemoryStore, MessageStore, PendingMessage, SaveError, SendError, StateId, Store, Stored,
+    },
+    provider::{BoxError, Bytes, async_trait},
     testing::Cluster,
 };
 use futures::future::join_all;
@@ -126,6 +129,35 @@ impl Durable for Mailer {
     }
 }
 
+/// Counts how often the states of receivers are loaded.
+#[derive(Default)]
+struct CountedLoads {
+    store: MemoryStore,
+    receivers: AtomicUsize,
+}
+
+#[async_trait]
+impl Store for CountedLoads {
+    async fn load(&self, id: &StateId) -> Result<Stored, BoxError> {
+        if id.id.parse().is_ok_and(|id: u64| id < SENDER) {
+            self.receivers.fetch_add(1, SeqCst);
+        }
+        self.store.load(id).await
+    }
+
+    async fn save(&self, id: &StateId, expected: u64, state: Bytes) -> Result<u64, SaveError> {
+        self.store.save(id, expected, state).await
+    }
+
+    async fn delete(&self, id: &StateId, expected: u64) -> Result<u64, SaveError> {
+        self.store.delete(id, expected).await
+    }
+
+    fn messages(&self) -> Option<&dyn MessageStore> {
+        self.store.messages()
+    }
+}
+
 /// Starts one node with workers. Each further one has the mailer.
 async fn start<const LIMIT: usize>() -> (Cluster, Arc<Probe>) {
     let store = MemoryStore::default();
@@ -220,6 +252,28 @@ async fn a_limit_holds_back_messages_but_neither_calls_nor_a_stop() {
     for id in 0..20 {
         await_count(&cluster.client(0), id, 1).await;
     }
+}
+
+#[tokio::test]
+async fn only_the_messages_with_a_permit_load_their_states() {
+    let store = Arc::new(CountedLoads::default());
+    let probe = Arc::new(Probe::default());
+    let counted = store.clone();
+    let resource = probe.clone();
+    let cluster = Cluster::with_config(1, patient(), move |_, node| {
+        node.durable::<Worker<4>>(counted.clone()).resource(resource.clone())
+    });
+    let cluster = cluster.await.unwrap();
+    let client = &cluster.client(0);
+    send(client, 0, 0..200, hang()).await;
+    await_hanging(&probe, 4).await;
+    // A call takes longer than a load, so the deliveries have had their turn.
+    for _ in 0..20 {
+        ask(client, SENDER, Count).await;
+    }
+    assert_eq!(store.receivers.load(SeqCst), 4);
+    probe.released.cancel();
+    await_hanging(&probe, 200).await;
 }
 
 #[tokio::test]

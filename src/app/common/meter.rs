@@ -122,6 +122,11 @@ impl Activity {
         Busy(self)
     }
 
+    /// Returns whether a handler is running.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.busy_since_ms.load(Relaxed) != 0
+    }
+
     pub(crate) fn enqueue(self: &Arc<Self>, count: u64) -> Queued {
         self.queued.fetch_add(count, Relaxed);
         Queued { activity: self.clone(), count }

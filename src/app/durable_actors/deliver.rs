@@ -1,9 +1,10 @@
 //! Delivers the oldest messages of one queue. They take turns with the actor's calls, and share their saves.
 //!
 //! ```text
-//!   load the record -> read the queue -> record the attempt, if the work is inherited
-//!                  -> for each message: wait for a permit and a turn, decode, check that the read still holds, run the handler
-//!                  -> wait for the saves -> take the record back, and postpone the first message that has failed
+//!   wait for a permit -> load the record -> read the queue -> record the attempt, if the work is inherited
+//!                     -> for each message: wait for a turn, decode, check that the read still holds, run the handler
+//!                     -> return the permit -> wait for the saves
+//!                     -> take the record back, and postpone the first message that has failed
 //! ```
 
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -18,10 +19,11 @@ use tracing::{debug, warn};
 use super::{
     admit::Refusal,
     definition::{DurableError, Response},
+    handler_permit::HandlerPermit,
     host::{Host, InUse},
     instance::{Reading, Turn},
     message_run::MessageRun,
-    quota::{Permit, Quota},
+    quota::Permit,
     state::{Cause, Job},
 };
 use crate::{
@@ -64,6 +66,8 @@ enum End {
     /// The queue is left to wake-ups and the poll.
     Idle,
     Again(Duration),
+    /// It has to wait for a permit, and lets go of the actor for that.
+    NeedsPermit,
     Failed(Box<Failure>),
 }
 
@@ -84,38 +88,46 @@ struct Handled {
 impl Host {
     /// Returns when to deliver the queue again, and in which lane. With `None`, that is left to wake-ups and the poll.
     pub(super) async fn deliver(self: &Arc<Self>, delivery: &Delivery) -> Option<(Duration, Lane)> {
-        self.monitor.messages().ok().filter(|_| self.monitor.is_settled())?;
-        self.check_fitness().ok()?;
-        let Delivery { key, lane, .. } = delivery;
-        let instance = self.enter(key)?;
-        let queue = &instance.id.queue(delivery.queue.clone());
-        let mut courier = Courier {
-            host: self,
-            instance: &instance,
-            delivery,
-            queue,
-            lane: *lane,
-            record: None,
-            handling_time: Duration::ZERO,
-        };
-        let end = courier.deliver().await;
-        let record = courier.record;
-        // A node that is killed drops its handlers, which is no end of their attempts.
-        if !self.shared().context.is_running() {
-            return None;
-        }
-        // A move and a shutdown wait for the instance, but not for a store that fails.
-        let _instance = match record {
-            Some(attempt) if self.take_back(&attempt).await.is_err() => {
-                drop(instance);
-                self.take_back_later(&attempt).await.then_some(None)?
+        let Delivery { key, lane: first_lane, .. } = delivery;
+        let mut permit = HandlerPermit::new(self, delivery);
+        let mut lane = *first_lane;
+        loop {
+            permit.acquire(lane).await;
+            self.monitor.messages().ok().filter(|_| self.monitor.is_settled())?;
+            self.check_fitness().ok()?;
+            let instance = self.enter(key)?;
+            let queue = &instance.id.queue(delivery.queue.clone());
+            let mut courier = Courier {
+                host: self,
+                instance: &instance,
+                delivery,
+                queue,
+                lane,
+                record: None,
+                handling_time: Duration::ZERO,
+            };
+            let end = courier.deliver(&mut permit).await;
+            let record = courier.record;
+            lane = courier.lane;
+            // A node that is killed drops its handlers, which is no end of their attempts.
+            if !self.shared().context.is_running() {
+                return None;
             }
-            _ => Some(instance),
-        };
-        match end {
-            End::Idle => None,
-            End::Again(delay) => Some((delay, *lane)),
-            End::Failed(failure) => Some((self.postpone(key, queue, *failure).await?, Lane::Retries)),
+            permit.put_back();
+            // A move and a shutdown wait for the instance, but not for a store that fails.
+            let _instance = match record {
+                Some(attempt) if self.take_back(&attempt).await.is_err() => {
+                    drop(instance);
+                    self.take_back_later(&attempt).await.then_some(None)?
+                }
+                _ => Some(instance),
+            };
+            match end {
+                End::NeedsPermit => {}
+                End::Idle => return None,
+                End::Again(delay) => return Some((delay, *first_lane)),
+                End::Failed(failure) => return Some((self.postpone(key, queue, *failure).await?, Lane::Retries)),
+            }
         }
     }
 
@@ -146,18 +158,14 @@ impl Host {
 }
 
 impl<'a> Courier<'a> {
-    async fn deliver(&mut self) -> End {
-        let mut reading = pin!(self.host.begin_read(self.instance, RowSet::Queue(self.queue.name.clone())));
-        let reading = match timeout(SLOW_AFTER, &mut reading).await {
-            Ok(reading) => reading,
-            Err(_) => self.blocked(reading).await,
-        };
-        let reading = match reading {
+    async fn deliver(&mut self, permit: &mut HandlerPermit<'_>) -> End {
+        let reading = self.host.begin_read(self.instance, RowSet::Queue(self.queue.name.clone()));
+        let reading = match permit.lend_during(self.instance, reading).await {
             Ok(reading) => Ok(reading),
             Err(Refusal::NotApplied(reason)) => Err(reason),
             Err(_) => return End::Idle,
         };
-        let Ok((head, _permit)) = self.unless_moved(self.read_head()).await else { return End::Idle };
+        let Ok((head, _memory)) = self.unless_moved(self.read_head()).await else { return End::Idle };
         let Some(oldest) = head.messages.first() else { return End::Idle };
         if oldest.failures > 0 {
             self.lane = Lane::Retries;
@@ -186,7 +194,7 @@ impl<'a> Courier<'a> {
         };
         let mut queued = self.instance.activity.enqueue(head.length);
         for rows in head.messages.chunks(rows_per_save) {
-            if let Err(end) = self.run(&reading, rows, caution != Caution::None, &mut queued).await {
+            if let Err(end) = self.run(permit, &reading, rows, caution != Caution::None, &mut queued).await {
                 return end;
             }
         }
@@ -225,6 +233,7 @@ impl<'a> Courier<'a> {
     /// Handles `rows`, and waits for their saves. Returns how the delivery ends, unless all have taken effect.
     async fn run(
         &mut self,
+        permit: &mut HandlerPermit<'_>,
         reading: &Reading<'_>,
         rows: &[StoredMessage],
         needs_record: bool,
@@ -233,7 +242,7 @@ impl<'a> Courier<'a> {
         let mut handled = Vec::new();
         let mut stop = Ok(());
         for row in rows {
-            match self.handle(reading, row, needs_record && handled.is_empty()).await {
+            match self.handle(permit, reading, row, needs_record && handled.is_empty()).await {
                 Ok(call) => {
                     queued.pop();
                     self.host.meter.record_message(call.took);
@@ -246,6 +255,11 @@ impl<'a> Courier<'a> {
                 }
             }
         }
+        if !handled.is_empty() {
+            permit.put_back();
+            self.host.deliveries().handled(self.delivery);
+            self.host.start_deliveries();
+        }
         for (call, row) in handled.into_iter().zip(rows) {
             call.until_saved(row).await?;
             self.record = None;
@@ -254,19 +268,29 @@ impl<'a> Courier<'a> {
     }
 
     /// Runs the handler of a message, unless `reading` is outdated or the actor is needed otherwise.
-    async fn handle(&mut self, reading: &Reading<'_>, row: &StoredMessage, needs_record: bool) -> Result<Handled, End> {
+    async fn handle(
+        &mut self,
+        permit: &mut HandlerPermit<'_>,
+        reading: &Reading<'_>,
+        row: &StoredMessage,
+        needs_record: bool,
+    ) -> Result<Handled, End> {
         if !reading.is_valid() || self.handling_time >= HANDLING_TIME_MAX {
             return Err(End::Again(Duration::ZERO));
         }
-        // The records of an actor's deliveries overlap here. But the wait for a permit may be long, and a crash during it is no attempt.
-        let records_early = self.host.quotas.handlers.is_none();
-        if needs_record && records_early {
+        if permit.pass_on(self.lane, self.handling_time) {
+            return Err(End::Again(Duration::ZERO));
+        }
+        if !permit.try_hold(self.lane) {
+            return Err(End::NeedsPermit);
+        }
+        if needs_record {
             self.record(row).await?;
         }
         let _gates = self.pass_gates(row).await?;
-        let (turn, _permit) = self.take_turn(row).await?;
-        if needs_record && !records_early {
-            self.record(row).await?;
+        let turn = permit.lend_during(self.instance, self.await_turn(row)).await?;
+        if !permit.try_hold(self.lane) {
+            return Err(End::NeedsPermit);
         }
         let handled = self.holding_actor(self.run_handler(turn, reading, row)).await?;
         // Only a handler that has consumed its message leaves the read valid.
@@ -277,41 +301,9 @@ impl<'a> Courier<'a> {
         Ok(handled)
     }
 
-    /// Waits for a permit, and then for the actor's turn. Behind a slow call it lends the permit out once, and keeps its place.
-    async fn take_turn(&self, row: &StoredMessage) -> Result<(Turn, Option<Permit<'a>>), End> {
-        let Some(handlers) = &self.host.quotas.handlers else { return Ok((self.await_turn(row).await?, None)) };
-        let permit = self.await_permit(handlers).await?;
-        let mut turn = pin!(self.await_turn(row));
-        if let Ok(turn) = timeout(SLOW_AFTER, &mut turn).await {
-            return Ok((turn?, Some(permit)));
-        }
-        drop(permit);
-        let turn = self.blocked(turn).await?;
-        if let Some(permit) = handlers.try_acquire(self.lane_at_host(), 1) {
-            return Ok((turn, Some(permit)));
-        }
-        drop(turn);
-        let permit = self.await_permit(handlers).await?;
-        Ok((self.await_turn(row).await?, Some(permit)))
-    }
-
-    /// Lets another delivery start during a long `wait` for the actor. Only the end of the node cancels that.
-    async fn blocked<T>(&self, wait: impl Future<Output = T>) -> T {
-        self.host.deliveries().set_blocked(self.delivery, true);
-        self.host.start_deliveries();
-        let output = wait.await;
-        self.host.deliveries().set_blocked(self.delivery, false);
-        output
-    }
-
     async fn await_turn(&self, row: &StoredMessage) -> Result<Turn, End> {
         let turn = self.holding_actor(self.host.take_turn_with_record(self.instance, Waiter::Delivery)).await;
         turn.map_err(|refusal| self.refuse(row, refusal))
-    }
-
-    async fn await_permit(&self, handlers: &'a Quota) -> Result<Permit<'a>, End> {
-        let permit = self.holding_actor(handlers.acquire(self.lane_at_host(), 1));
-        self.instance.moved.run_until_cancelled(permit).await.ok_or(End::Idle)
     }
 
     async fn run_handler(&self, mut turn: Turn, reading: &Reading<'_>, row: &StoredMessage) -> Result<Handled, End> {

@@ -132,7 +132,7 @@ impl Host {
             quotas: Quotas::new(settings.concurrent_handlers_max),
             watches: WatchTable::new(),
             clock_reads: SingleFlight::default(),
-            deliveries: Mutex::new(Deliveries::new(settings.concurrent_handlers_max)),
+            deliveries: Mutex::new(Deliveries::new(settings.concurrent_handlers_max.is_some())),
             backlog: Mutex::default(),
             neighbours: Mutex::default(),
             intake: Intake::new(home.shared.clone(), name),

@@ -11,7 +11,7 @@
 // | `instance`, `state` | one actor in memory |
 // | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
-// | `quota`, `attempts` | the limits that deliveries share, and the records that count their crashes |
+// | `quota`, `handler_permit`, `attempts` | the limits that deliveries share, and the records that count their crashes |
 // | `id_check` | refuses an id whose fields have changed |
 // | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
 // | `watch` | streams of saved states |
@@ -27,6 +27,7 @@ mod behavior;
 mod definition;
 mod deliver;
 mod handle;
+mod handler_permit;
 mod host;
 mod id_check;
 mod instance;

@@ -24,8 +24,6 @@ pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(1);
 const RUNNING_MAX: usize = 10_000;
 /// The part of that for the deliveries beside each actor's first.
 const FURTHER_MAX: usize = RUNNING_MAX / 4;
-/// If a type limits its handlers, each pool runs twice as many deliveries plus these, which load and save meanwhile.
-const SPARE_DELIVERIES: usize = 64;
 /// Enough for the messages to one actor to share its saves.
 const RUNNING_PER_ACTOR_MAX: usize = 64;
 /// The actors that may wait in each lane of the host.
@@ -83,10 +81,8 @@ pub(crate) struct Deliveries {
     /// For each pool, the lanes of actors that can start a queue, by their tickets.
     ready: [BTreeMap<u64, (Key, Lane)>; 4],
     running: [usize; 4],
-    /// Those of them that wait behind a slow call, which has the state in memory anyway.
-    blocked: [usize; 4],
-    /// A running delivery holds its actor's state. So those that would only wait for a handler's permit wait here instead.
-    handlers_max: Option<usize>,
+    /// Whether handlers need permits. An actor runs one at a time, so only one of its deliveries may then ask for a permit.
+    has_permits: bool,
     room: Room,
 }
 
@@ -108,6 +104,8 @@ struct Actor {
     /// The running queues that were woken since they started.
     woken: BTreeMap<String, Lane>,
     running: BTreeSet<String>,
+    /// The running queue that has a permit, or waits for one.
+    needs_permit: Option<String>,
     pace: Pace,
     remembered_until: Option<Duration>,
 }
@@ -154,8 +152,8 @@ impl Pool {
 }
 
 impl Deliveries {
-    pub(crate) fn new(handlers_max: Option<usize>) -> Self {
-        Self { handlers_max, ..Self::default() }
+    pub(crate) fn new(has_permits: bool) -> Self {
+        Self { has_permits, ..Self::default() }
     }
 
     /// Notes that a queue may have a due message. If it is running, it runs again.
@@ -177,21 +175,21 @@ impl Deliveries {
         let key = key.clone();
         let lane = *lane;
         self.running[pool.index()] += 1;
-        let queue = self.update(&key, |actor, room| actor.start(lane, room));
+        let has_permits = self.has_permits;
+        let queue = self.update(&key, |actor, room| actor.start(lane, has_permits, room));
         Some(Delivery { key, queue, lane, pool, ticket })
     }
 
     /// Moves a queue that has turned out to be a retry to that lane, and gives its turn to the next queue of its former one.
-    /// Returns false if it should run now, because it holds up no other, or because the retries are full.
+    /// Returns false if it should run now, because it holds up none there, or because the retries are full.
     pub(crate) fn move_to_retries(&mut self, delivery: &Delivery) -> bool {
         let Delivery { key, queue, lane, ticket, .. } = delivery;
         if *lane == Lane::Retries || self.is_full(key, Lane::Retries) {
             return false;
         }
-        let holds_up_host = delivery.pool == Pool::First(*lane) && self.has_enough(delivery.pool);
         self.update(key, |actor, _| {
             let waiting = &mut actor.lanes[*lane as usize];
-            if waiting.names.is_empty() && !holds_up_host {
+            if waiting.names.is_empty() {
                 return false;
             }
             waiting.ticket = *ticket;
@@ -204,6 +202,7 @@ impl Deliveries {
         let Delivery { key, queue, pool, .. } = delivery;
         self.running[pool.index()] -= 1;
         self.update(&key, |actor, room| {
+            actor.needs_permit.take_if(|name| *name == queue);
             actor.running.remove(&queue);
             actor.names.remove(&queue);
             if let Some(lane) = actor.woken.remove(&queue) {
@@ -212,10 +211,11 @@ impl Deliveries {
         });
     }
 
-    /// Records that a delivery begins or ends a long wait for its actor's turn.
-    pub(crate) fn set_blocked(&mut self, delivery: &Delivery, is_blocked: bool) {
-        let blocked = &mut self.blocked[delivery.pool.index()];
-        *blocked = if is_blocked { *blocked + 1 } else { *blocked - 1 };
+    /// Records that a delivery only waits for its saves, and needs no permit any more.
+    pub(crate) fn handled(&mut self, delivery: &Delivery) {
+        if self.has_permits {
+            self.update(&delivery.key, |actor, _| actor.needs_permit.take_if(|queue| *queue == delivery.queue));
+        }
     }
 
     /// Records that a handler has succeeded after this time.
@@ -295,18 +295,11 @@ impl Deliveries {
         self.actors.get(key).map_or(Pace::Unknown, |actor| actor.pace)
     }
 
-    /// Returns whether further deliveries in `pool` would only wait for a permit.
-    fn has_enough(&self, pool: Pool) -> bool {
-        let active = self.running[pool.index()] - self.blocked[pool.index()];
-        self.handlers_max.is_some_and(|limit| active >= limit.saturating_mul(2).saturating_add(SPARE_DELIVERIES))
-    }
-
     fn is_open(&self, pool: Pool) -> bool {
         let own = self.running[pool.index()];
         let timers = self.running[Pool::First(Lane::Timers).index()];
         let has_room = self.running.iter().sum::<usize>() - timers < RUNNING_MAX;
         match pool {
-            _ if self.has_enough(pool) => false,
             Pool::First(Lane::Timers) => own < RUNNING_MAX,
             Pool::First(Lane::Messages) => has_room,
             Pool::First(Lane::Retries) => has_room && own < failing_share(RUNNING_MAX),
@@ -373,7 +366,7 @@ impl Actor {
     fn pool(&self, lane: Lane) -> Option<Pool> {
         match self.running.len() {
             0 => Some(Pool::First(self.pace.at_host(lane))),
-            1..RUNNING_PER_ACTOR_MAX if self.pace == Pace::Quick => Some(Pool::Further),
+            1..RUNNING_PER_ACTOR_MAX if self.pace == Pace::Quick && self.needs_permit.is_none() => Some(Pool::Further),
             _ => None,
         }
     }
@@ -395,11 +388,12 @@ impl Actor {
         self.names.insert(queue);
     }
 
-    fn start(&mut self, lane: Lane, room: &mut Room) -> String {
+    fn start(&mut self, lane: Lane, has_permits: bool, room: &mut Room) -> String {
         let waiting = &mut self.lanes[lane as usize];
         let queue = waiting.names.pop_front().expect("a ready lane has a waiting queue");
         waiting.ticket = room.next_ticket();
         self.running.insert(queue.clone());
+        self.needs_permit = has_permits.then(|| queue.clone());
         queue
     }
 

@@ -38,8 +38,8 @@ pub(crate) struct Queue<T> {
 struct Overload {
     until: Instant,
     /// The longest that a caller has recently waited in vain, and until when that counts as recent.
-    patience: Duration,
-    patience_until: Instant,
+    timeout: Duration,
+    timeout_until: Instant,
 }
 
 impl<T> Default for Queue<T> {
@@ -59,8 +59,8 @@ impl<T> Queue<T> {
     /// Takes out the one whose turn it is.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<T> {
         let oldest = *self.waiting.first_key_value()?.0;
-        let is_overtaken = self.overload.is_some_and(|Overload { until, patience, .. }| {
-            now < until && now <= oldest.since + patience + patience / JITTER_PARTS
+        let is_overtaken = self.overload.is_some_and(|Overload { until, timeout, .. }| {
+            now < until && now <= oldest.since + timeout + timeout / JITTER_PARTS
         });
         let newest = || self.waiting.iter().rev().find(|(_, (waiter, _))| *waiter == Waiter::Call).map(|(it, _)| *it);
         let next = is_overtaken.then(newest).flatten().unwrap_or(oldest);
@@ -74,8 +74,8 @@ impl<T> Queue<T> {
             return;
         }
         let until = now + OVERLOAD_LASTS;
-        let own = Overload { until, patience: now - ticket.since, patience_until: until };
-        let longer = self.overload.filter(|other| other.patience > own.patience && now < other.patience_until);
+        let own = Overload { until, timeout: now - ticket.since, timeout_until: until };
+        let longer = self.overload.filter(|other| other.timeout > own.timeout && now < other.timeout_until);
         self.overload = Some(Overload { until, ..longer.unwrap_or(own) });
     }
 }

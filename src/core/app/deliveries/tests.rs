@@ -173,16 +173,14 @@ fn a_retry_runs_in_another_lane_if_its_own_is_full() {
 }
 
 #[test]
-fn few_deliveries_run_beside_a_limit_on_handlers_unless_they_wait_behind_slow_calls() {
-    let deliveries = &mut Deliveries::new(Some(4));
-    for actor in 0..4_000 {
-        wake(deliveries, actor, Lane::Timers, 1);
-    }
-    let running = start_all(deliveries);
-    assert_eq!(running.len(), 8 + SPARE_DELIVERIES);
-    assert!(deliveries.move_to_retries(&running[0]));
-    deliveries.set_blocked(&running[1], true);
+fn an_actor_asks_for_one_permit_at_a_time_but_shares_its_saves() {
+    let deliveries = &mut Deliveries::new(true);
+    wake(deliveries, 0, Lane::Messages, 10);
+    let first = start_all(deliveries).remove(0);
+    deliveries.succeeded(&first.key, Duration::ZERO);
+    assert_eq!(start_all(deliveries), []);
+    deliveries.handled(&first);
     assert_eq!(start_all(deliveries).len(), 1);
-    wake(deliveries, 4_000, Lane::Messages, 1);
-    assert_eq!(start_all(deliveries).len(), 1);
+    deliveries.finished(Duration::ZERO, first);
+    assert_eq!(start_all(deliveries), []);
 }
