@@ -3,7 +3,7 @@
 //! Of a failed `GET info/refs`, git prints the body if that is plain text. Of a failed `POST git-upload-pack` it prints only the
 //! status, so that becomes a 200 with an error packet (gitprotocol-pack(5), `error-line`).
 //!
-//! A lower tier keeps the status, because it would take an error packet for the origin's refusal. The gateway has counted and logged
+//! libgit2 and dulwich show a status but no error packet, so only git itself gets one. A lower tier keeps the status, because it would take an error packet for the origin's refusal. The gateway has counted and logged
 //! the response before it is rewritten.
 
 use axum::body::{Body, to_bytes};
@@ -28,13 +28,15 @@ pub(super) enum GitRequest {
 
 impl GitRequest {
     pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
-        let is_git = request.headers().get(header::USER_AGENT)?.as_bytes().starts_with(b"git/");
-        if !is_git || LowerTier::parse(request.headers()).is_some() {
+        let version = request.headers().get(header::USER_AGENT)?.to_str().ok()?.strip_prefix("git/")?;
+        if LowerTier::parse(request.headers()).is_some() {
             return None;
         }
         match *request.method() {
             Method::GET if request.uri().path().ends_with("/info/refs") => Some(Self::Discovery),
-            Method::POST if request.uri().path().ends_with("/git-upload-pack") => Some(Self::Command),
+            Method::POST if request.uri().path().ends_with("/git-upload-pack") && is_release(version) => {
+                Some(Self::Command)
+            }
             _ => None,
         }
     }
@@ -67,6 +69,12 @@ impl GitRequest {
         *response.headers_mut() = head.headers;
         response
     }
+}
+
+/// Returns whether a version begins with three numbers, as those of git do. libgit2 sends `git/2.0 (...)`, and dulwich `git/dulwich/...`.
+fn is_release(version: &str) -> bool {
+    let numbers = version.split(|character: char| !character.is_ascii_digit() && character != '.').next();
+    numbers.unwrap_or_default().split('.').filter(|number| !number.is_empty()).count() >= 3
 }
 
 /// Returns the detail of a problem document, or else the text itself.
@@ -108,6 +116,11 @@ mod tests {
         };
         assert_eq!(kind("git/2.39.5", "other-cdn"), Some(GitRequest::Command));
         assert_eq!(kind("git/2.39.5", "datad-gossip; id=1"), None);
-        assert_eq!(kind("curl/8", "other-cdn"), None);
+        for agent in ["git/2.45.1.windows.1", "git/2.39.5 (Apple Git-154)", "git/2.51.0-Linux"] {
+            assert_eq!(kind(agent, "other-cdn"), Some(GitRequest::Command), "{agent}");
+        }
+        for agent in ["curl/8", "git/2.0 (libgit2 1.9.1)", "git/dulwich/1.2.22"] {
+            assert_eq!(kind(agent, "other-cdn"), None, "{agent}");
+        }
     }
 }
