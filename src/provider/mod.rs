@@ -55,7 +55,7 @@ pub(crate) use self::at_least::version_in;
 #[cfg(any(feature = "files", feature = "gateway"))]
 pub(crate) use self::mount::{ClientName, KeyFacts, MayRead, RequiresLogin};
 pub(crate) use self::scope::Unstored;
-pub use self::scope::{EarlyListing, Miss, Scope, Scoped};
+pub use self::scope::{EarlyListing, Miss, Scope, Scoped, Spooled};
 #[doc(hidden)]
 pub use self::tier::KeyOrigins;
 pub use self::{
@@ -344,7 +344,7 @@ pub trait Provider: Send + Sync + 'static {
     /// Returns how fresh the data for this request must be. The default is [`Freshness::Any`].
     ///
     /// This is called for each idempotent request, also on nodes that do not hold the key, so it must be cheap. `body`
-    /// is the whole request body, or empty if that exceeds 256 KiB.
+    /// is the whole request body, or empty if that exceeds 256 KiB. Of a longer git fetch, it has all but the repeated arguments.
     fn freshness(&self, key: &Key, request: &http::request::Parts, body: &[u8]) -> Freshness {
         self.inner().map_or(Freshness::Any, |inner| inner.freshness(key, request, body))
     }

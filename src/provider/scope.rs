@@ -1,12 +1,21 @@
 //! Validation of only the part of a key that a request reads, such as one branch of a repository.
 
-use std::{fmt::Debug, time::Duration};
+use std::{
+    fmt::{self, Debug},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use http::{Response, request::Parts};
+use bytes::Bytes;
+use http::{Request, Response, request::Parts};
 use serde::{Deserialize, Serialize};
 
-use super::{UpdateContext, UpdateError, Validation, body::Body, version::DataVersion};
+use super::{
+    ServeError, UpdateContext, UpdateError, Validation,
+    body::{Body, full},
+    version::DataVersion,
+};
 use crate::key::Key;
 
 /// A set of names within a key, given by their prefixes. These are sorted, and none starts with another.
@@ -86,11 +95,46 @@ pub struct Miss {
     pub(crate) relay_delay: Duration,
 }
 
+/// A request body that is too long for memory, and is kept elsewhere. It is an extension of its request.
+#[derive(Clone)]
+pub struct Spooled {
+    /// Stands for the body wherever a provider gets that as bytes.
+    pub(crate) outline: Bytes,
+    pub(crate) whole: Arc<dyn Fn() -> Body + Send + Sync>,
+}
+
+impl Debug for Spooled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Spooled").field("outline", &self.outline).finish_non_exhaustive()
+    }
+}
+
+impl Spooled {
+    /// Returns a kept request with its whole body.
+    pub(crate) fn restore(request: Request<Bytes>) -> Request<Body> {
+        let whole = request.extensions().get::<Self>().map(|spooled| (spooled.whole)());
+        request.map(|kept| whole.unwrap_or_else(|| full(kept)))
+    }
+}
+
 /// A provider that can check and update a part of a key, also while other updates of that key run.
 #[async_trait]
 pub trait Scoped: Send + Sync {
     /// Returns what a request with a maximum age reads.
     fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope;
+
+    /// Returns whether [`Scoped::spool`] takes the body of `request` if that is long.
+    fn spools(&self, _request: &Parts) -> bool {
+        false
+    }
+
+    /// Reads a long body, so that its request can be inspected and repeated as a short one is. It has its own limits in size and time.
+    ///
+    /// # Errors
+    /// [`ServeError::Overloaded`] if there is no space, and [`ServeError::Failed`] if the request is at fault.
+    async fn spool(&self, _request: &mut Parts, _body: Body) -> Result<Spooled, ServeError> {
+        Err(ServeError::Failed("its body is too long".into()))
+    }
 
     /// Compares `scope` with the origin.
     async fn validate_scope(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError>;

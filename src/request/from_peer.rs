@@ -14,8 +14,7 @@ use super::{
     correct_claim::correct_claim,
     local::serve_local,
     policy::{FromObserver, RequestPolicy},
-    removal, removed_parent,
-    replay::Replay,
+    removal, removed_parent, replay,
     route::Router,
 };
 use crate::{
@@ -38,8 +37,12 @@ pub(crate) async fn serve_peer(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Rejection> {
     let limit = shared.context.config.request_timeout;
-    if matches!(purpose, Purpose::Serve | Purpose::Relay { .. }) && !request.headers().contains_key(VALIDATION) {
+    let is_validated = request.headers().contains_key(VALIDATION);
+    let is_repository = shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some());
+    let is_command = is_repository && request.method() == Method::POST;
+    if matches!(purpose, Purpose::Serve | Purpose::Relay { .. }) && (!is_validated || is_command) {
         if let Some(parent) = removed_parent::find(shared, key)
+            && !is_validated
             && let Err(error) = Box::pin(removed_parent::recheck(shared, parent)).await
         {
             return Ok(refused(&error));
@@ -47,10 +50,8 @@ pub(crate) async fn serve_peer(
         let inspected = timeout(limit, inspect(shared, key, request)).await;
         let (policy, inspected) = inspected.map_err(|_| Rejection::Malformed("its body timed out".into()))??;
         request = inspected;
-        let is_repository = shared.context.provider.as_ref().is_some_and(|provider| provider.scoped(key).is_some());
-        let may_miss =
-            is_repository && request.method() == Method::POST && request.extensions().get::<FromObserver>().is_some();
-        if policy.max_age.is_some() || may_miss || removal::refusal(shared, key).is_some() {
+        let may_miss = is_command && request.extensions().get::<FromObserver>().is_some();
+        if !is_validated && (policy.max_age.is_some() || may_miss || removal::refusal(shared, key).is_some()) {
             return route_here(shared, key, request).await;
         }
     }
@@ -85,17 +86,17 @@ fn timed_out(shared: &Arc<Shared>, key: &Key) -> Rejection {
     Rejection::Busy { retry_after_ms: RETRY_AFTER_MS }
 }
 
-/// Computes the policy of a request, for which a small body is buffered.
+/// Computes the policy of a request, for which its body is kept.
 async fn inspect(
     shared: &Shared,
     key: &Key,
     request: Request<Body>,
 ) -> Result<(RequestPolicy, Request<Body>), Rejection> {
     let provider = shared.context.provider.as_deref();
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let policy = RequestPolicy::new(provider, &parts);
     let body_matters = policy.is_idempotent && !matches!(parts.method, Method::GET | Method::HEAD);
-    let mut body = Replay::new(body, body_matters).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
+    let mut body = replay::receive(shared, key, &mut parts, body, body_matters).await?;
     let policy = policy.with_freshness(provider, key, &parts, body.kept().map_or(&[], |body| body));
     Ok((policy, Request::from_parts(parts, body.take().unwrap_or_else(provider::empty))))
 }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use http::{Request, Response};
 use tracing::debug;
 
-use super::{local::serve_part, replay::all_of, unstored};
+use super::{local::serve_part, replay, unstored};
 use crate::{
     key::{Key, NodeName},
     net::{
         ExchangeError,
         wire::{Purpose, Rejection},
     },
-    provider::{self, Body},
+    provider::{Body, Spooled},
     runtime::Shared,
 };
 
@@ -29,7 +29,7 @@ pub(super) async fn ask_part(
     node: &NodeName,
     request: &Request<Bytes>,
 ) -> Result<Response<Body>, Option<Rejection>> {
-    let request = request.clone().map(provider::full);
+    let request = Spooled::restore(request.clone());
     if *node == shared.context.name {
         return serve_here(shared, key, request).await.map_err(Some);
     }
@@ -51,7 +51,8 @@ pub(crate) async fn serve_here(
 ) -> Result<Response<Body>, Rejection> {
     let provider = shared.context.provider.as_ref().ok_or(Rejection::NotHeld)?;
     let Some(scoped) = provider.scoped(key) else { return serve_part(shared, key, request).await };
-    let (parts, body) = request.into_parts();
-    let body = all_of(body).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
+    let (mut parts, body) = request.into_parts();
+    let body = replay::receive(shared, key, &mut parts, body, true).await?;
+    let body = body.kept().cloned().ok_or_else(|| Rejection::Malformed("its body is too long".to_owned()))?;
     Box::pin(unstored::serve(shared, &**provider, scoped, key, Request::from_parts(parts, body))).await
 }

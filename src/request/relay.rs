@@ -26,14 +26,14 @@ use crate::{
         DialError, ExchangeError,
         wire::{Purpose, Rejection},
     },
-    provider::{self, Body},
+    provider::{Body, Spooled},
     runtime::Shared,
 };
 
 /// The relays that one attempt tries in turn.
 const RELAYS_MAX: usize = 2;
 
-/// Sends `request`, whose body is small, to `holder` through another member. `why` is the error of the direct
+/// Sends `request`, whose body is small or spooled, to `holder` through another member. `why` is the error of the direct
 /// connection.
 pub(super) async fn relay(
     shared: &Arc<Shared>,
@@ -45,7 +45,11 @@ pub(super) async fn relay(
     may_repeat: bool,
 ) -> Result<Response<Body>, Failure> {
     let (parts, body) = request.into_parts();
-    let body = body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes();
+    let body = match parts.extensions.get::<Spooled>() {
+        Some(spooled) => spooled.outline.clone(),
+        None => body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes(),
+    };
+    let kept = Request::from_parts(parts, body);
     // A request that may not be repeated takes only a relay that has a connection.
     let relays =
         if may_repeat { relays(shared, holder).await } else { Vec::from_iter(shared.peers.find_relay(holder).await) };
@@ -55,7 +59,7 @@ pub(super) async fn relay(
         if !may_repeat && !shared.lookup.view.load().is_staying(holder) {
             break;
         }
-        let request = Request::from_parts(parts.clone(), provider::full(body.clone()));
+        let request = Spooled::restore(kept.clone());
         let answer = tokio::select! {
             answer = shared.peers.exchange(&peer, key, purpose.through(holder.clone()), request) => answer,
             // The direct link is back, and the relay may have died.
@@ -73,7 +77,7 @@ pub(super) async fn relay(
             Err(refused) => return Err(refused.into()),
         }
     }
-    Err(Failure::NotSent(provider::full(body), why.to_string()))
+    Err(Failure::NotSent(Spooled::restore(kept).into_body(), why.to_string()))
 }
 
 /// Returns the members that may relay to `target`, best first.

@@ -1,20 +1,27 @@
-//! Buffers small request bodies, so that requests can be retried and hedged.
+//! Keeps request bodies, so that requests can be retried and hedged.
 
 use bytes::Bytes;
+use http::request::Parts;
 use http_body::Body as _;
 
+use super::scoped_update;
 use crate::{
-    provider::{self, Body, BodyError, BoxError},
+    key::Key,
+    net::wire::Rejection,
+    provider::{self, Body, BodyError, BoxError, ServeError, Spooled},
+    runtime::Shared,
     util::body::buffer_prefix,
 };
 
-/// The largest buffered body: ample for a git client's negotiation.
+/// The largest body that is kept in memory.
 const REPLAY_BYTES_MAX: usize = 256 << 10;
 
 /// A request body, for one attempt or several.
 pub(super) enum Replay {
     /// The whole body.
     Kept(Bytes),
+    /// A long git request.
+    Spooled(Spooled),
     /// A streamed body, for a single attempt.
     Once(Option<Body>),
 }
@@ -32,18 +39,39 @@ impl Replay {
         Ok(buffered.into_bytes().map_or_else(|long| Self::Once(Some(long)), Self::Kept))
     }
 
+    /// Has the provider spool a long body, if it does that for `request`.
+    ///
+    /// # Errors
+    /// [`Rejection::Malformed`] if the body fails or is too long, and [`Rejection::Overloaded`] if there is no space for it.
+    pub(super) async fn spooled(self, shared: &Shared, key: &Key, request: &mut Parts) -> Result<Self, Rejection> {
+        if let Some(spooled) = request.extensions.get::<Spooled>() {
+            return Ok(Self::Spooled(spooled.clone()));
+        }
+        let Self::Once(Some(body)) = self else { return Ok(self) };
+        let Some(scoped) = scoped_update::provider(shared, key).filter(|scoped| scoped.spools(request)) else {
+            return Ok(Self::Once(Some(body)));
+        };
+        let spooled = scoped.spool(request, body).await.map_err(|error| match error {
+            ServeError::Failed(reason) => Rejection::Malformed(reason.to_string()),
+            _ => Rejection::Overloaded,
+        })?;
+        request.extensions.insert(spooled.clone());
+        Ok(Self::Spooled(spooled))
+    }
+
     /// The body for one more attempt, if there can be one.
     pub(super) fn take(&mut self) -> Option<Body> {
         match self {
             Self::Kept(bytes) if bytes.is_empty() => Some(provider::empty()),
             Self::Kept(bytes) => Some(provider::full(bytes.clone())),
+            Self::Spooled(spooled) => Some((spooled.whole)()),
             Self::Once(body) => body.take(),
         }
     }
 
     /// Whether [`Replay::take`] has a body to give.
     pub(super) fn is_there(&self) -> bool {
-        matches!(self, Self::Kept(_) | Self::Once(Some(_)))
+        !matches!(self, Self::Once(None))
     }
 
     /// Takes back a body that was not sent.
@@ -59,16 +87,32 @@ impl Replay {
     }
 
     pub(super) fn can_repeat(&self) -> bool {
-        matches!(self, Self::Kept(_))
+        self.kept().is_some()
     }
 
-    /// The whole body, if it is kept.
+    /// The whole body if it is short, or the outline of a spooled one. Send it only through [`Spooled::restore`].
     pub(super) fn kept(&self) -> Option<&Bytes> {
         match self {
             Self::Kept(bytes) => Some(bytes),
+            Self::Spooled(spooled) => Some(&spooled.outline),
             Self::Once(_) => None,
         }
     }
+}
+
+/// Reads the body of a peer's request, and keeps it if `keep` is set and that is possible.
+///
+/// # Errors
+/// See [`Replay::spooled`].
+pub(super) async fn receive(
+    shared: &Shared,
+    key: &Key,
+    request: &mut Parts,
+    body: Body,
+    keep: bool,
+) -> Result<Replay, Rejection> {
+    let body = Replay::new(body, keep).await.map_err(|error| Rejection::Malformed(error.to_string()))?;
+    body.spooled(shared, key, request).await
 }
 
 /// Reads a small request body to its end.

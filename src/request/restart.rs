@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use super::route::Router;
 use crate::{
     key::Key,
-    provider::{self, Body},
+    provider::{self, Body, Spooled},
     runtime::Shared,
     util::body::restarting,
 };
@@ -32,7 +32,7 @@ pub(super) fn restartable(
     let request = request.clone();
     let first = head.clone();
     let again = async move {
-        let again = Router::new(shared, key, request.map(provider::full)).await.ok()?.run().await.ok()?;
+        let again = Router::new(shared, key, Spooled::restore(request)).await.ok()?.run().await.ok()?;
         let is_same = |name| first.headers.get(&name).is_none_or(|value| again.headers().get(name) == Some(value));
         let identity = [header::ETAG, header::CONTENT_LENGTH, header::CONTENT_RANGE];
         (again.status() == first.status && identity.into_iter().all(is_same)).then_some(())?;

@@ -22,7 +22,7 @@ use crate::{
     key::Key,
     net::wire::{Purpose, Rejection},
     provider::{
-        self, AtLeast, Body, LISTED, Miss, PassThrough, Provider, Scoped, ServeError, Unstored, UpdateError,
+        AtLeast, Body, LISTED, Miss, PassThrough, Provider, Scoped, ServeError, Spooled, Unstored, UpdateError,
         UpdateReason, VALIDATION, header_names::NO_SPACE,
     },
     runtime::{Shared, validations::KeyPart},
@@ -74,7 +74,7 @@ pub(super) async fn serve(
     if let Some(response) = fetch_optional(shared, provider, key, &request, optional).await? {
         return Ok(response);
     }
-    serve_local(shared, key, &Purpose::Serve, request.map(provider::full)).await.map_err(|_| declined())
+    serve_local(shared, key, &Purpose::Serve, Spooled::restore(request)).await.map_err(|_| declined())
 }
 
 /// Returns the origin's response, or `None` once the copy has those of `parts` that the origin serves.

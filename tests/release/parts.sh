@@ -359,9 +359,9 @@ damage() {
   ignored_tests 'test(/^doctor::outcomes::/)'
 }
 
-# Repositories with hundreds of thousands of references, and a listing that never ends.
+# Repositories with hundreds of thousands of references or files, and a listing that never ends.
 references() {
-  ignored_tests 'test(with_very_many_references) | test(references_without_an_end)'
+  ignored_tests 'test(with_very_many_references) | test(references_without_an_end) | test(long_requests::)'
 }
 
 # How long a clean build of the library takes.

@@ -14,7 +14,8 @@ use datad_gossip::{
     key::{Key, KeyError},
     provider::{
         Body, CachedResponse, Capacity, DataVersion, EarlyListing, Freshness, Lane, Miss, PendingResponse, Provider,
-        ProviderError, RequestPlan, Scope, Scoped, ScrubThrottle, ServeError, UpdateContext, UpdateError, Validation,
+        ProviderError, RequestPlan, Scope, Scoped, ScrubThrottle, ServeError, Spooled, UpdateContext, UpdateError,
+        Validation,
     },
 };
 use futures::stream::BoxStream;
@@ -347,6 +348,14 @@ impl Provider for Watched {
 impl Scoped for Watched {
     fn scope_of(&self, request: &Parts, body: &[u8]) -> Scope {
         self.latest_scoped().scope_of(request, body)
+    }
+
+    fn spools(&self, request: &Parts) -> bool {
+        self.latest_scoped().spools(request)
+    }
+
+    async fn spool(&self, request: &mut Parts, body: Body) -> Result<Spooled, ServeError> {
+        self.latest_scoped().spool(request, body).await
     }
 
     fn is_listing(&self, request: &Parts, body: &[u8]) -> bool {

@@ -36,7 +36,7 @@ pub(super) struct FreshnessPolicy {
 impl FreshnessPolicy {
     pub(super) fn of(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
         let is_command = request.method == Method::POST && is_upload_pack(request);
-        // A fetch that is too long to keep cannot be repeated after a miss, so the mirror has to be current for it.
+        // Nothing is known of a long request without an outline, so the mirror has to be current for it.
         let is_checked_fetch = is_command && (body.is_empty() || checked_scope(request, body).is_some());
         if is_checked_fetch || is_listing(request, body) {
             return Freshness::MaxAge(self.max_age(key), self.stale_policy(request));
@@ -82,7 +82,7 @@ pub(super) fn is_listing(request: &Parts, body: &[u8]) -> bool {
     match path::classify(&request.method, request.uri.path(), request.uri.query()) {
         // In version 2, this only lists capabilities.
         GitRequest::Advertisement => !speaks_version_2(request),
-        // A request that is too long to inspect may be a listing.
+        // A long request without an outline may be a listing.
         GitRequest::UploadPack if speaks_version_2(request) => {
             Command::name_in(request, body).is_none_or(|name| name == "ls-refs")
         }

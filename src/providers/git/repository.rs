@@ -15,12 +15,13 @@ use super::{
     protocol::{
         fetch::{Deepening, FetchRequest},
         object::ObjectId,
-        packets::{speaks_version_2, wants_in},
+        packets::speaks_version_2,
     },
     resource::{Caller, Resource},
     serve::{
         backend::PREBUFFER_BYTES_MAX,
         bundle::{self, Bundle},
+        long_request::{LongRequest, all_ids},
         pack_cache::CacheKey,
     },
     setup::Git,
@@ -122,21 +123,26 @@ impl Resource for Repository<'_> {
         let (head, body) = request.into_parts();
         let sent =
             buffer_prefix(body, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?.into_bytes();
-        let bytes = sent.as_ref().cloned().unwrap_or_default();
+        let bytes = match LongRequest::of(&head) {
+            Some(long) => long.outline.bytes.clone(),
+            None => sent.as_ref().cloned().unwrap_or_default(),
+        };
         let early = match caller {
             Caller::Client if is_listing(&head, &bytes) => git.instead_of_listing(key, &head, &bytes).await,
-            Caller::Client => git.refuse_awaited(key, &head, &bytes).await,
+            Caller::Client => git.refuse_awaited(key, &head, &bytes).await?,
             Caller::Peer => None,
         };
         // Decided before git runs, because a commit that arrives meanwhile may not be in its response.
-        let is_in_doubt = caller == Caller::Client && self.may_deepen_too_little(&head, &bytes).await;
-        let cacheable = (sent.is_ok() && !is_in_doubt).then_some(&bytes[..]);
+        let is_in_doubt = caller == Caller::Client && self.may_deepen_too_little(&head, &bytes).await?;
+        let is_known = !bytes.is_empty() || (sent.is_ok() && LongRequest::of(&head).is_none());
+        let cacheable = (is_known && !is_in_doubt).then_some(&bytes[..]);
         let mut response = match early {
             Some(response) => response,
             None => self.respond(caller, &head, cacheable, sent.map_or_else(|long| long, full)).await?,
         };
         if let Some(missing) = response.headers().get(SECOND_OPINION).and_then(|id| ObjectId::parse(id.as_bytes())) {
-            git.mirrors.findings.note_wants(key, missing, wants_in(&head, &bytes));
+            let wants = all_ids(&head, &bytes, "want").await?;
+            git.mirrors.findings.note_wants(key, missing, Vec::from_iter(wants.value));
         } else if is_in_doubt {
             response.headers_mut().insert(SECOND_OPINION, HeaderValue::from_static("?1"));
         }
@@ -167,16 +173,20 @@ impl Resource for Repository<'_> {
 
 impl Repository<'_> {
     /// Returns whether the origin might deepen a shallow commit that the mirror skips.
-    async fn may_deepen_too_little(&self, head: &Parts, body: &[u8]) -> bool {
-        match FetchRequest::read(head, body).and_then(|fetch| fetch.deepening()) {
-            Some(Deepening::Relative(_)) if is_checked(head) => false,
-            Some(Deepening::Relative(commits)) => !self.git.mirrors.reaches(self.key, &commits).await.unwrap_or(false),
-            Some(Deepening::Complete(commits)) => !self.git.mirrors.lacking(self.key, commits).await.is_empty(),
-            None => false,
-        }
+    async fn may_deepen_too_little(&self, head: &Parts, body: &[u8]) -> Result<bool, ServeError> {
+        let deepening = match FetchRequest::read(head, body).and_then(|fetch| fetch.deepening()) {
+            Some(Deepening::Relative) if is_checked(head) => return Ok(false),
+            Some(deepening) => deepening,
+            None => return Ok(false),
+        };
+        let commits = all_ids(head, body, "shallow").await?;
+        Ok(match deepening {
+            Deepening::Relative => !self.git.mirrors.reaches(self.key, &commits.value).await.unwrap_or(false),
+            Deepening::Complete => !self.git.mirrors.lacking(self.key, commits.value).await.is_empty(),
+        })
     }
 
-    /// `cacheable` is the content of `body`, if the response may be cached.
+    /// `cacheable` is the content or the outline of `body`, if the response may be cached.
     async fn respond(
         &self,
         caller: Caller,
@@ -238,13 +248,14 @@ impl Repository<'_> {
     ) -> Option<CacheKey> {
         let mirrors = &self.git.mirrors;
         let key_dir = mirrors.store.key_dir(self.key);
+        let omitted = LongRequest::of(head).map(|long| &long.outline.digest[..]);
         let Some(fetch) = FetchRequest::read(head, body).filter(|_| head.method == Method::POST) else {
             let encoding = head.headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes);
-            let cache_key = CacheKey::new(&key_dir, caller, head, body).with(encoding);
+            let cache_key = CacheKey::new(&key_dir, caller, head, body).with(encoding.into_iter().chain(omitted));
             let lists_capabilities = head.method == Method::GET && speaks_version_2(head);
             return Some(if lists_capabilities { cache_key } else { cache_key.at_version(version?) });
         };
-        let cache_key = CacheKey::new(&key_dir, caller, head, &fetch.encode());
+        let cache_key = CacheKey::new(&key_dir, caller, head, &fetch.encode()).with(omitted);
         Some(match fetch.scope() {
             scope if scope.is_all() => cache_key.at_version(version?),
             scope => cache_key.reading(scope, &[mirrors.references(self.key).await.ok()?]),

@@ -1,6 +1,6 @@
 //! Checks and fetches only the references that a request reads.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -18,15 +18,16 @@ use super::{
         fetch::{Deepening, FetchRequest, checked_scope},
         ls_refs,
         object::ObjectId,
-        packets::{Command, wants_in},
+        packets::Command,
     },
-    serve::{listed, stale},
+    serve::{listed, long_request::all_ids, stale},
     setup::Git,
 };
 use crate::{
     key::Key,
     provider::{
-        Body, DataVersion, EarlyListing, Miss, SECOND_OPINION, Scope, Scoped, UpdateContext, UpdateError, Validation,
+        Body, DataVersion, EarlyListing, Miss, SECOND_OPINION, Scope, Scoped, ServeError, Spooled, UpdateContext,
+        UpdateError, Validation,
     },
     providers::{key_store::KEY_FILE, parts::plain},
 };
@@ -34,6 +35,8 @@ use crate::{
 /// How long a filtered fetch waits for a download into the mirror. Most pushes arrive within this time. The relay would send all
 /// commits and trees again, but none of the large files of a push.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
+/// Of the wants that no listing has shown, a [`Miss`] names only these. They are not fetched together, so more would only take memory.
+const UNLISTED_PARTS_MAX: usize = 1_000;
 
 #[async_trait]
 impl Scoped for Git {
@@ -49,6 +52,14 @@ impl Scoped for Git {
                 _ => checked_scope(request, body).unwrap_or_else(Scope::all),
             },
         }
+    }
+
+    fn spools(&self, request: &Parts) -> bool {
+        request.method == Method::POST && is_upload_pack(request)
+    }
+
+    async fn spool(&self, request: &mut Parts, body: Body) -> Result<Spooled, ServeError> {
+        self.long_requests.receive(request, body).await
     }
 
     async fn validate_scope(&self, key: &Key, scope: &Scope) -> Result<Validation, UpdateError> {
@@ -136,11 +147,9 @@ impl Scoped for Git {
         if !is_upload_pack(request) || !self.mirrors.store.holds(key, KEY_FILE).await.ok()? {
             return None;
         }
-        let wants = BTreeSet::from_iter(wants_in(request, body));
-        if wants.is_empty() {
-            return None;
-        }
-        let lacking = self.mirrors.lacking(key, wants).await;
+        let optional = self.unreachable_shallow_commits(key, request, body).await.ok()?;
+        let wants = all_ids(request, body, "want").await.ok().filter(|wants| !wants.value.is_empty())?;
+        let lacking = self.mirrors.lacking(key, wants.value).await;
         let is_listed = self.mirrors.are_listed(key, &lacking);
         let is_filtered = || FetchRequest::read(request, body).is_some_and(|fetch| fetch.is_filtered());
         let relay_delay = if is_listed && !lacking.is_empty() && is_filtered() && self.has_http_origin(key) {
@@ -148,8 +157,8 @@ impl Scoped for Git {
         } else {
             Duration::ZERO
         };
-        let parts = lacking.iter().map(ObjectId::to_string).collect();
-        let optional = self.unreachable_shallow_commits(key, request, body).await;
+        let parts_max = if is_listed { lacking.len() } else { UNLISTED_PARTS_MAX };
+        let parts = lacking.iter().take(parts_max).map(ObjectId::to_string).collect();
         Some(Miss { parts, optional, is_listed, relay_delay })
     }
 
@@ -196,16 +205,18 @@ impl Git {
     }
 
     /// Returns the commits that `--unshallow` deepens if the origin has them, and that a check has not brought into the mirror.
-    async fn unreachable_shallow_commits(&self, key: &Key, request: &Parts, body: &[u8]) -> Vec<String> {
-        if !is_checked(request) {
-            return Vec::new();
+    async fn unreachable_shallow_commits(
+        &self,
+        key: &Key,
+        request: &Parts,
+        body: &[u8],
+    ) -> Result<Vec<String>, ServeError> {
+        let deepening = FetchRequest::read(request, body).and_then(|fetch| fetch.deepening());
+        if !is_checked(request) || deepening != Some(Deepening::Complete) {
+            return Ok(Vec::new());
         }
-        match FetchRequest::read(request, body).and_then(|fetch| fetch.deepening()) {
-            Some(Deepening::Complete(commits)) => {
-                self.mirrors.lacking(key, commits).await.iter().map(ObjectId::to_string).collect()
-            }
-            Some(Deepening::Relative(_)) | None => Vec::new(),
-        }
+        let commits = all_ids(request, body, "shallow").await?;
+        Ok(self.mirrors.lacking(key, commits.value).await.iter().map(ObjectId::to_string).collect())
     }
 
     fn has_http_origin(&self, key: &Key) -> bool {

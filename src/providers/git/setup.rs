@@ -26,7 +26,7 @@ use super::{
     process::{cat_file::CatFilePool, program::Program, system::System, tools::Tools},
     protocol::ref_filter::RefFilter,
     resource::Caller,
-    serve::{backend::Backend, pack_cache::PackCache, relay_state::Relays},
+    serve::{backend::Backend, long_request::LongRequests, pack_cache::PackCache, relay_state::Relays},
 };
 use crate::{
     fs::{Durable, FileSystem, Os},
@@ -69,6 +69,7 @@ pub struct Git {
     pub(super) lfs: LfsObjects,
     pub(super) push: PushPolicy,
     pub(super) relays: Relays,
+    pub(super) long_requests: LongRequests,
 }
 
 /// Describes the templates of remote origins. A directory may be mounted anywhere.
@@ -129,6 +130,7 @@ impl Git {
             Arc::new(Backend::new(caller, program.clone(), store.durable.clone(), concurrency, readers.clone()))
         };
         let pack_cache = PackCache::new(&store.durable, store.staging_area(), config.cache_bytes, config.serving_max);
+        let long_requests = LongRequests::new(&store.durable, store.staging_area());
         let backend = backend_for(Caller::Client, serving_max);
         let exports = backend_for(Caller::Peer, copies_max);
         let unreachable_kept = config.unreachable_kept;
@@ -186,6 +188,7 @@ impl Git {
             lfs,
             push: config.push,
             relays: Relays::default(),
+            long_requests,
         })
     }
 

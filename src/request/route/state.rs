@@ -14,7 +14,8 @@ use tokio_util::sync::DropGuard;
 use crate::{
     core::router::{Attempts, Requirement, Selection, StaleReason},
     key::{Key, NodeName},
-    provider::{AT_LEAST, AtLeast, Body, MissPolicy, heartbeat::Heartbeat},
+    net::wire::Rejection,
+    provider::{AT_LEAST, AtLeast, Body, MissPolicy, Spooled, heartbeat::Heartbeat},
     request::{
         attempt::AttemptResult,
         policy::{RequestPolicy, Target},
@@ -102,24 +103,32 @@ pub(super) struct Ended {
 }
 
 impl Router {
-    /// Starts the deadline, buffers a small body for retries, and computes the policy.
+    /// Starts the deadline, keeps the body for retries, and computes the policy.
     pub(in crate::request) async fn new(
         shared: Arc<Shared>,
         key: Key,
         request: Request<Body>,
     ) -> Result<Self, RouteError> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let provider = shared.context.provider.as_deref();
         let config = &shared.context.config;
-        let started = Instant::now();
+        let mut started = Instant::now();
         let policy = RequestPolicy::new(provider, &parts);
-        let deadline = started + config.request_timeout;
-        let body = match tokio::time::timeout_at(deadline, Replay::new(body, policy.may_fail_over)).await {
+        let mut body = match tokio::time::timeout(config.request_timeout, Replay::new(body, policy.may_fail_over)).await
+        {
             Ok(body) => body.map_err(|error| RouteError::Request(error.to_string()))?,
             Err(_) => {
                 return Err(RouteError::Request(format!("its body timed out after {:?}", config.request_timeout)));
             }
         };
+        if policy.may_fail_over && (!body.can_repeat() || parts.extensions.get::<Spooled>().is_some()) {
+            body = Box::pin(body.spooled(&shared, &key, &mut parts))
+                .await
+                .map_err(|error| unspooled(&shared, &key, error))?;
+            // The upload has had its own timeouts.
+            started = Instant::now();
+        }
+        let deadline = started + config.request_timeout;
         let mut policy = policy.with_freshness(provider, &key, &parts, body.kept().map_or(&[], |body| body));
         if policy.target == Target::Provider
             && let Some(max_age) = removal::max_age(&shared, &key, &parts)
@@ -212,4 +221,13 @@ impl Router {
     pub(super) fn still_fetching(&self) -> RouteError {
         RouteError::Pending { key: self.key.clone(), waited: self.started.elapsed() }
     }
+}
+
+/// Builds the error of a request whose long body cannot be kept.
+fn unspooled(shared: &Shared, key: &Key, rejection: Rejection) -> RouteError {
+    if let Rejection::Malformed(reason) = rejection {
+        return RouteError::Request(reason);
+    }
+    let attempts = vec![Attempt::new(shared.context.name.clone(), rejection.into())];
+    RouteError::Failed { key: key.clone(), retry_after: retry_after(&attempts), attempts }
 }

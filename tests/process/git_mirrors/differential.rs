@@ -18,13 +18,26 @@ const WORKSPACES_MAX: usize = 6;
 #[tokio::test]
 #[ignore = "part of tests/long"]
 async fn one_cluster_answers_as_the_origin() {
-    Run::start(1).await.finish().await;
+    Run::start(1, Size::Small).await.finish().await;
 }
 
 #[tokio::test]
 #[ignore = "part of tests/long"]
 async fn two_tiers_answer_as_the_origin() {
-    Run::start(2).await.finish().await;
+    Run::start(2, Size::Small).await.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "part of tests/long"]
+async fn a_large_repository_is_served_as_by_the_origin() {
+    Run::start(1, Size::Large).await.finish().await;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Small,
+    /// 20,000 files and as many tags, so that most fetches are long. Each command takes seconds, so there are fewer steps.
+    Large,
 }
 
 fn variable(name: &str, default: u64) -> u64 {
@@ -39,16 +52,21 @@ struct Run {
     workspaces: Vec<Workspace>,
     rng: StdRng,
     seed: u64,
+    steps: u64,
     compared: usize,
     excused: usize,
     differences: Vec<String>,
 }
 
 impl Run {
-    async fn start(tier_count: u64) -> Self {
+    async fn start(tier_count: u64, size: Size) -> Self {
         let seed = variable("DATAD_TEST_SEED", tier_count);
         let upstream = Upstream::start().await;
-        let history = History::create(&upstream).await;
+        let steps = variable("DATAD_TEST_STEPS", if size == Size::Large { 100 } else { 2_000 });
+        let mut history = History::create(&upstream).await;
+        if size == Size::Large {
+            history.add_bulk(20_000).await;
+        }
         // With these timings, a node that lacks CPU time does not count as dead.
         let config = QUICK.replace("\"local\"", "\"lan\"");
         let mut tiers = vec![Cluster::start(3, &config, &["--git", &upstream.git_template()]).await];
@@ -65,6 +83,7 @@ impl Run {
             workspaces: Vec::new(),
             rng,
             seed,
+            steps,
             compared: 0,
             excused: 0,
             differences: Vec::new(),
@@ -72,8 +91,7 @@ impl Run {
     }
 
     async fn finish(mut self) {
-        let steps = variable("DATAD_TEST_STEPS", 2_000);
-        for step in 0..steps {
+        for step in 0..self.steps {
             print!("{step}: ");
             match self.rng.random_range(0..200) {
                 0..80 => self.history.change(&mut self.rng).await,
@@ -85,7 +103,7 @@ impl Run {
                 _ => self.sudden_outage().await,
             }
         }
-        let Self { seed, compared, excused, differences, .. } = &self;
+        let Self { seed, steps, compared, excused, differences, .. } = &self;
         println!("seed {seed}: {steps} steps, {compared} commands, {excused} documented exceptions");
         assert!(differences.is_empty(), "{} differences:\n{}", differences.len(), differences.join("\n\n"));
     }

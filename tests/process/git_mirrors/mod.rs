@@ -9,6 +9,7 @@ mod contents;
 mod differential;
 mod forge;
 mod freshness;
+mod long_requests;
 mod mercurial;
 mod origin_errors;
 mod progress;

@@ -15,7 +15,7 @@ use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
-use super::{receive::Completeness, store::Mirrors, transfer::Transfer};
+use super::{offers::WantsDigest, receive::Completeness, store::Mirrors, transfer::Transfer};
 use crate::{
     key::Key,
     provider::{Body, ServeError, UpdateContext, UpdateError, body},
@@ -27,7 +27,7 @@ use crate::{
                 fetch::FetchRequest,
                 object::ObjectId,
                 pack_request::{self, Negotiation},
-                packets::PACKFILE,
+                packets::{PACKFILE, REQUEST_BYTES_MAX},
                 plan::{Broken, Overtaken, Plan},
                 references::References,
             },
@@ -37,9 +37,6 @@ use crate::{
         programs::Priority,
     },
 };
-
-/// A clone with more wants is too long for a node to inspect.
-const WANTS_MAX: usize = 10_000;
 
 impl Mirrors {
     /// Creates a repository with the branches and tags of the latest listing. Returns `None` if `git clone` has to do it.
@@ -60,7 +57,7 @@ impl Mirrors {
         let plan = Plan::update(&empty, &listed, &scope, &Overtaken::none(), &Broken::new());
         let wants = plan.wants(&empty);
         let ids = Vec::from_iter(wants.iter().copied());
-        let is_usual = (1..=WANTS_MAX).contains(&ids.len()) && listed.head.is_some() && plan.skipped.is_empty();
+        let is_usual = !ids.is_empty() && listed.head.is_some() && plan.skipped.is_empty();
         if !is_usual || is_unsupported() {
             return Ok(None);
         }
@@ -88,11 +85,15 @@ impl Mirrors {
         Ok(Some(staging))
     }
 
-    /// Waits for the first pack of `key`, and returns it as the response to `fetch` if it has the same wants.
-    pub(crate) async fn read_first_pack(&self, key: &Key, fetch: &FetchRequest) -> Option<Response<Body>> {
+    /// Waits for the first pack of `key`, and returns it as the response to `fetch` if it has the same `wants`.
+    pub(crate) async fn read_first_pack(
+        &self,
+        key: &Key,
+        fetch: &FetchRequest,
+        wants: WantsDigest,
+    ) -> Option<Response<Body>> {
         let opening = fetch.opening_of_whole_pack()?;
-        let wants = BTreeSet::from_iter(fetch.wants.iter().copied());
-        if !self.first_packs.will_have(key, &wants).await {
+        if !self.first_packs.will_have(key, wants).await {
             return None;
         }
         let gone = ServeError::shortage("the start of the first pack is not kept any more");
@@ -122,5 +123,6 @@ impl Mirrors {
 
 fn request_for(wants: &[ObjectId]) -> Option<FetchRequest> {
     let (head, ()) = Request::post("/").header(VERSION_2.0, VERSION_2.1).body(()).ok()?.into_parts();
-    FetchRequest::read(&head, &pack_request::encode(wants, &BTreeSet::new(), Negotiation::Done))
+    let command = pack_request::encode(wants, &BTreeSet::new(), Negotiation::Done);
+    FetchRequest::read_within(&head, &command, REQUEST_BYTES_MAX as u64)
 }

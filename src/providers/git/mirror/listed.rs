@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{findings::Listing, store::Mirrors, sync::check_format};
+use super::{findings::Listing, obtain::LOOKUPS_MAX, store::Mirrors, sync::check_format};
 use crate::{
     key::Key,
     provider::{EarlyListing, Scope, UpdateError},
@@ -69,23 +69,25 @@ impl Mirrors {
     }
 
     /// Returns whether the mirror or a recent listing has a reference at each of `ids`.
-    pub(crate) fn are_tips(&self, key: &Key, ids: &[ObjectId]) -> bool {
+    pub(crate) fn are_tips(&self, key: &Key, ids: &BTreeSet<ObjectId>) -> bool {
         let ours = self.queries.references(key).map(|(_, ours)| ours);
-        let mut others = BTreeSet::from_iter(ids.iter().copied());
+        let mut others = ids.clone();
         for references in self.findings.recent_references(key).iter().chain(&ours) {
             others = references.without_tips(others);
         }
         others.is_empty()
     }
 
+    /// Returns whether the mirror has still to catch up with a listing.
+    pub(crate) fn is_behind(&self, key: &Key) -> bool {
+        !self.findings.open(key).is_empty()
+    }
+
     /// Returns those of `wants` that are listed tips, and that git cannot serve yet.
-    pub(crate) async fn awaited(&self, key: &Key, wants: impl FnOnce() -> Vec<ObjectId>) -> BTreeSet<ObjectId> {
+    pub(crate) async fn awaited(&self, key: &Key, mut wants: BTreeSet<ObjectId>) -> BTreeSet<ObjectId> {
         let listings = self.findings.open(key);
-        if listings.is_empty() {
-            return BTreeSet::new();
-        }
-        let is_listed = |id: &ObjectId| listings.iter().any(|listing| listing.new_tips.contains(id));
-        self.lacking(key, wants().into_iter().filter(is_listed).collect()).await
+        wants.retain(|id| listings.iter().any(|listing| listing.new_tips.contains(id)));
+        self.lacking(key, wants).await
     }
 
     /// Returns those of `ids` that the mirror lacks. One that is being downloaded counts, because its tags follow it.
@@ -97,10 +99,12 @@ impl Mirrors {
         let listings = self.findings.open(key);
         ids.retain(|id| !listings.iter().any(|listing| listing.new_tips.is_committed(id, &ours)));
         let activity = self.activities.of(key);
-        let idle = ids.iter().copied().filter(|id| !activity.is_downloading(id)).collect();
-        for (id, _) in self.present(key, idle).await {
-            if !activity.is_downloading(&id) {
-                ids.remove(&id);
+        let idle = Vec::from_iter(ids.iter().copied().filter(|id| !activity.is_downloading(id)));
+        for batch in idle.chunks(LOOKUPS_MAX) {
+            for (id, _) in self.present(key, batch.iter().copied().collect()).await {
+                if !activity.is_downloading(&id) {
+                    ids.remove(&id);
+                }
             }
         }
         ids

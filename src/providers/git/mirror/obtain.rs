@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// With more objects, nobody looks for them in the mirror first. Most of them are new.
-const LOOKUPS_MAX: usize = 20_000;
+pub(super) const LOOKUPS_MAX: usize = 20_000;
 /// How often an update that waits for another download reports that it is alive.
 const JOIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -58,7 +58,17 @@ impl OriginClient {
     /// Sends a client's fetch with the node's credentials. No header passes in either direction. A refusal by git is marked with
     /// [`SECOND_OPINION`], and the body of an incomplete response fails, so that neither is cached.
     pub(crate) async fn relay(&self, remote: &Remote, fetch: FetchRequest) -> Result<Response<Body>, UpdateError> {
-        let response = successful(self.post(remote, &remote.url, fetch.protocol, fetch.encode()).await?)?;
+        self.relay_encoded(remote, fetch.encode(), fetch).await
+    }
+
+    /// Like [`Self::relay`], for a `command` of which `fetch` may be only the outline.
+    pub(crate) async fn relay_encoded(
+        &self,
+        remote: &Remote,
+        command: Bytes,
+        fetch: FetchRequest,
+    ) -> Result<Response<Body>, UpdateError> {
+        let response = successful(self.post(remote, &remote.url, fetch.protocol, command).await?)?;
         let mut rest = chunks(response.into_body()).fuse().boxed();
         let mut start = BytesMut::new();
         while start.len() < START_BYTES

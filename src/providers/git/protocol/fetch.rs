@@ -12,8 +12,6 @@
 //!
 //! All other arguments depend only on objects.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use http::request::Parts;
 
@@ -21,7 +19,8 @@ use super::{
     capabilities::{Capabilities, Protocol},
     ls_refs::listable,
     object::ObjectId,
-    packets::{FLUSH, NAK, PACKFILE, Packet, REQUEST_BYTES_MAX, TEXT_BYTES_MAX, decode, first, has_line, packet},
+    outline::REPEATED,
+    packets::{FLUSH, NAK, PACKFILE, PARSED_BYTES_MAX, Packet, TEXT_BYTES_MAX, decode, first, has_line, packet},
     references::{BRANCHES, HEAD, TAGS},
 };
 use crate::provider::Scope;
@@ -54,13 +53,13 @@ const HINTS: [&str; 7] =
 /// Where git looks for the name in `deepen-not`; see gitrevisions(7).
 const NAME_PREFIXES: [&str; 5] = ["", "refs/", TAGS, BRANCHES, "refs/remotes/"];
 
-/// The shallow commits of a client whose parents it asks for. git skips without an error those that it cannot deepen.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// How a client asks for the parents of its shallow commits. git skips without an error those that it cannot deepen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deepening {
     /// `--deepen` deepens those that some reference reaches. A check of all references settles a doubt.
-    Relative(BTreeSet<ObjectId>),
+    Relative,
     /// `--unshallow` deepens those that the server has. Those that the mirror lacks after a check are fetched by id.
-    Complete(BTreeSet<ObjectId>),
+    Complete,
 }
 
 /// Returns the references that must be current before git answers a fetch, if there are any.
@@ -71,10 +70,10 @@ pub(crate) fn checked_scope(request: &Parts, body: &[u8]) -> Option<Scope> {
     }
 }
 
+/// A fetch, or the [outline](super::outline) of a long one. So it tells what kinds of objects are named, but not which.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FetchRequest {
     pub(crate) protocol: Protocol,
-    pub(crate) wants: Vec<ObjectId>,
     /// Without `agent` and `session-id`, which never change the response.
     capabilities: Vec<String>,
     /// An empty one is a flush packet.
@@ -84,7 +83,7 @@ pub(crate) struct FetchRequest {
 impl FetchRequest {
     /// Returns `None` for other requests, and for long or unusual ones.
     pub(crate) fn read(request: &Parts, body: &[u8]) -> Option<Self> {
-        Self::read_within(request, body, REQUEST_BYTES_MAX)
+        Self::read_within(request, body, PARSED_BYTES_MAX)
     }
 
     pub(crate) fn read_within(request: &Parts, body: &[u8], bytes_max: u64) -> Option<Self> {
@@ -120,13 +119,19 @@ impl FetchRequest {
             }
         };
         capabilities.retain(|name| !name.starts_with("agent=") && !name.starts_with("session-id="));
-        let mut fetch = Self { protocol, wants: Vec::new(), capabilities, lines };
-        fetch.wants = fetch.values("want").map(|id| ObjectId::parse(id.as_bytes())).collect::<Option<_>>()?;
-        fetch.lines.iter().all(|line| ARGUMENTS.contains(&name_of(line))).then_some(fetch)
+        let fetch = Self { protocol, capabilities, lines };
+        let has_valid_wants = fetch.values("want").all(|id| ObjectId::parse(id.as_bytes()).is_some());
+        (has_valid_wants && fetch.lines.iter().all(|line| ARGUMENTS.contains(&name_of(line)))).then_some(fetch)
     }
 
     /// Returns the same bytes for all clients that ask for the same.
     pub(crate) fn encode(&self) -> Bytes {
+        self.encode_with([])
+    }
+
+    /// Like [`Self::encode`], and inserts one of `runs` after each repeated argument.
+    pub(crate) fn encode_with<'r>(&self, runs: impl IntoIterator<Item = &'r [u8]>) -> Bytes {
+        let mut runs = runs.into_iter();
         let encode = |line: &str| if line.is_empty() { FLUSH.to_vec() } else { packet(format!("{line}\n").as_bytes()) };
         let mut lines = self.lines.iter();
         let mut bytes = Vec::new();
@@ -136,8 +141,14 @@ impl FetchRequest {
             bytes.extend(b"0001");
         } else if let Some(want) = lines.next() {
             bytes.extend(encode(format!("{want} {}", self.capabilities.join(" ")).trim_end()));
+            bytes.extend(runs.next().unwrap_or_default());
         }
-        bytes.extend(lines.flat_map(|line| encode(line)));
+        for line in lines {
+            bytes.extend(encode(line));
+            if REPEATED.contains(&name_of(line)) {
+                bytes.extend(runs.next().unwrap_or_default());
+            }
+        }
         bytes.into()
     }
 
@@ -162,15 +173,14 @@ impl FetchRequest {
         Some(listable(names.flat_map(|name| NAME_PREFIXES.map(|prefix| format!("{prefix}{name}"))).collect()))
     }
 
-    /// Returns `None` unless the response depends on shallow commits that `wants` need not reach.
+    /// Returns `None` unless the response depends on shallow commits that the wants need not reach.
     pub(crate) fn deepening(&self) -> Option<Deepening> {
-        let commits = BTreeSet::from_iter(self.values("shallow").filter_map(|id| ObjectId::parse(id.as_bytes())));
-        if commits.is_empty() {
+        if !self.has("shallow") {
             None
         } else if self.unshallows() {
-            Some(Deepening::Complete(commits))
+            Some(Deepening::Complete)
         } else {
-            self.has_flag("deepen-relative").then_some(Deepening::Relative(commits))
+            self.has_flag("deepen-relative").then_some(Deepening::Relative)
         }
     }
 
@@ -183,7 +193,7 @@ impl FetchRequest {
         self.has("filter")
     }
 
-    /// Returns whether the response has only what `wants` and the tags reach.
+    /// Returns whether the response has only what the wants and the tags reach.
     pub(crate) fn stays_within_wants(&self) -> bool {
         self.scope().prefixes().all(|prefix| prefix == TAGS) && !self.unshallows()
     }
@@ -359,8 +369,8 @@ mod tests {
     fn only_relative_and_infinite_depths_deepen_unwanted_commits() {
         let shallow = WANT.replace("want", "shallow");
         assert_eq!(v2(&[], &[&shallow, "deepen 3"]).deepening(), None);
-        assert!(matches!(v0("deepen-relative", &[&shallow, "deepen 3"]).deepening(), Some(Deepening::Relative(_))));
-        assert!(matches!(v2(&[], &[&shallow, "deepen 2147483647"]).deepening(), Some(Deepening::Complete(_))));
+        assert!(matches!(v0("deepen-relative", &[&shallow, "deepen 3"]).deepening(), Some(Deepening::Relative)));
+        assert!(matches!(v2(&[], &[&shallow, "deepen 2147483647"]).deepening(), Some(Deepening::Complete)));
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub(super) mod listing;
 pub(super) mod ls_refs;
 pub(super) mod new_tips;
 pub(super) mod object;
+pub(super) mod outline;
 pub(super) mod pack_request;
 pub(super) mod packets;
 pub(super) mod plan;

@@ -1,6 +1,6 @@
 //! The pkt-line format (gitprotocol-common(5)), and the commands of protocol version 2 (gitprotocol-v2(5)). Pure.
 
-use std::{borrow::Cow, io::Read};
+use std::{borrow::Cow, collections::BTreeSet, io::Read};
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
@@ -9,9 +9,11 @@ use http::{HeaderValue, Response, header, request::Parts};
 use super::object::ObjectId;
 use crate::provider::Body;
 
+/// The limit for a client's request after decompression: 1.3 million objects.
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// Limits on the decompressed size and the arguments of a parsed request, to bound CPU time. Larger ones go to git
 /// unparsed.
-pub(super) const REQUEST_BYTES_MAX: u64 = 1 << 20;
+pub(super) const PARSED_BYTES_MAX: u64 = 1 << 20;
 const ARGUMENTS_MAX: usize = 20_000;
 /// The name of a command is expected within this many bytes.
 const CAPABILITIES_BYTES_MAX: u64 = 4 << 10;
@@ -100,9 +102,7 @@ pub(crate) struct Command {
 impl Command {
     /// Parses the body of `request`. Returns `None` if it is not a command, or is too long.
     pub(crate) fn read(request: &Parts, body: &[u8]) -> Option<Self> {
-        Self::parse(
-            &decode(request, body, REQUEST_BYTES_MAX + 1).filter(|body| body.len() as u64 <= REQUEST_BYTES_MAX)?,
-        )
+        Self::parse(&decode(request, body, PARSED_BYTES_MAX + 1).filter(|body| body.len() as u64 <= PARSED_BYTES_MAX)?)
     }
 
     /// Returns the name of the command without parsing its arguments. It is empty for the lone flush with which git
@@ -164,16 +164,19 @@ impl Command {
     }
 }
 
-/// Returns the objects that a fetch in any protocol version asks for.
-pub(crate) fn wants_in(request: &Parts, body: &[u8]) -> Vec<ObjectId> {
-    let body = decode(request, body, 4 * REQUEST_BYTES_MAX).unwrap_or_default();
-    let want = |line: &[u8]| ObjectId::parse(line.strip_prefix(b"want ")?.split(u8::is_ascii_whitespace).next()?);
-    lines(&body).filter_map(want).collect()
+/// Returns the objects that a fetch in any protocol version has as its argument `name`.
+pub(crate) fn ids_in(request: &Parts, body: &[u8], name: &str) -> BTreeSet<ObjectId> {
+    let body = decode(request, body, 4 * PARSED_BYTES_MAX).unwrap_or_default();
+    let id = |line: &[u8]| {
+        let value = line.strip_prefix(name.as_bytes())?.strip_prefix(b" ")?;
+        ObjectId::parse(value.split(u8::is_ascii_whitespace).next()?)
+    };
+    lines(&body).filter_map(id).collect()
 }
 
 /// Returns whether a request in any protocol version has a line that begins with `start`.
 pub(super) fn has_line(request: &Parts, body: &[u8], start: &[u8]) -> bool {
-    let body = decode(request, body, 4 * REQUEST_BYTES_MAX).unwrap_or_default();
+    let body = decode(request, body, 4 * PARSED_BYTES_MAX).unwrap_or_default();
     lines(&body).any(|line| line.starts_with(start))
 }
 

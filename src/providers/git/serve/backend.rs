@@ -17,6 +17,7 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::long_request::LongRequest;
 use crate::{
     fs::Durable,
     provider::{
@@ -34,7 +35,7 @@ use crate::{
             protocol::{
                 cgi::{HEAD_BYTES_MAX, parse_head},
                 object::Format,
-                packets::{Packet, first},
+                packets::{Packet, REQUEST_BYTES_MAX, first},
                 ref_filter::HIDDEN_REFS,
             },
             resource::Caller,
@@ -44,15 +45,13 @@ use crate::{
     util::body::buffer_prefix,
 };
 
-/// This much of a request is buffered before it takes a permit, so that a slow client holds none. Negotiation requests
-/// are shorter.
+/// This much of a request is buffered before it takes a permit, so that a slow client holds none. A longer one has been
+/// spooled, unless it comes from a peer that copies the mirror.
 pub(crate) const PREBUFFER_BYTES_MAX: usize = 256 << 10;
 /// The read size for responses.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How many repeated progress messages are held back. After that, the client needs a sign of life.
 const UPDATES_HELD_MAX: usize = 3;
-/// git's default limit for a request. Space for the mirror's references is added to it.
-const REQUEST_BYTES: u64 = 10 << 20;
 /// The maximum length of a header value that is passed to git.
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
@@ -97,7 +96,8 @@ impl Backend {
         let sent =
             buffer_prefix(request_body, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
         let sent = sent.into_bytes();
-        let is_listing = is_listing(&head, sent.as_deref().unwrap_or_default());
+        let outline = LongRequest::of(&head).map(|long| &long.outline.bytes[..]);
+        let is_listing = is_listing(&head, outline.or(sent.as_deref().ok()).unwrap_or_default());
         let request_body = sent.map_or_else(|long| long, full);
         let requester = Requester { client: head.headers.get(CLIENT).cloned(), key_dir: key_dir.to_owned() };
         let (permit, priority) = self.queue.take(requester).await?;
@@ -157,12 +157,12 @@ impl Backend {
         run
     }
 
-    /// Returns the size limit for a request, which git buffers in memory. A clone sends 50 bytes for each reference,
-    /// which is less than each takes in `packed-refs`.
+    /// Returns the size limit for a request, which git buffers in memory. A peer's clone sends 50 bytes for each
+    /// reference, which is less than each takes in `packed-refs`.
     async fn request_bytes_max(&self, key_dir: &Path) -> u64 {
         let packed = key_dir.join("packed-refs");
         let found = self.durable.run(move |durable| durable.system().about(&packed)).await;
-        REQUEST_BYTES + found.map_or(0, |file| file.length).saturating_mul(2)
+        REQUEST_BYTES_MAX as u64 + found.map_or(0, |file| file.length).saturating_mul(2)
     }
 }
 
@@ -358,7 +358,12 @@ impl Reply {
         if status.success() || self.start == ResponseStart::Refusal && status.code().is_some() {
             return Ok(());
         }
-        Err(format!("git http-backend failed with {status}: {}", self.stderr().await).into())
+        let stderr = self.stderr().await;
+        if self.start == ResponseStart::Preface {
+            // The client sees only an empty response.
+            tracing::info!(%status, stderr, "git has ended before it answered a fetch");
+        }
+        Err(format!("git http-backend failed with {status}: {stderr}").into())
     }
 
     async fn stderr(&mut self) -> String {

@@ -6,9 +6,10 @@ use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Frame;
 use http_body_util::StreamBody;
 
+use super::long_request::all_ids;
 use crate::{
     key::Key,
-    provider::{Body, BoxError, LISTED, SECOND_OPINION, Scope, VALIDATION, body, full},
+    provider::{Body, BoxError, LISTED, SECOND_OPINION, Scope, ServeError, VALIDATION, body, full},
     providers::{
         git::{
             freshness::is_upload_pack,
@@ -17,7 +18,7 @@ use crate::{
                 advertisement::MEDIA_TYPE,
                 capabilities::{Protocol, advertisement},
                 ls_refs,
-                packets::{Command, packet, result, wants_in},
+                packets::{Command, packet, result},
                 references::References,
             },
             setup::Git,
@@ -77,14 +78,21 @@ impl Git {
     }
 
     /// Refuses a fetch of a listed tip that is not committed yet, as git would, but without starting it.
-    pub(crate) async fn refuse_awaited(&self, key: &Key, head: &Parts, sent: &[u8]) -> Option<Response<Body>> {
-        if !is_upload_pack(head) {
-            return None;
+    pub(crate) async fn refuse_awaited(
+        &self,
+        key: &Key,
+        head: &Parts,
+        sent: &[u8],
+    ) -> Result<Option<Response<Body>>, ServeError> {
+        if !is_upload_pack(head) || !self.mirrors.is_behind(key) {
+            return Ok(None);
         }
-        let id = self.mirrors.awaited(key, || wants_in(head, sent)).await.pop_first()?.to_string();
+        let wants = all_ids(head, sent, "want").await?;
+        let Some(id) = self.mirrors.awaited(key, wants.value).await.pop_first() else { return Ok(None) };
         let mut response = result(full(packet(format!("ERR upload-pack: not our ref {id}").as_bytes())));
-        response.headers_mut().insert(SECOND_OPINION, HeaderValue::try_from(id).ok()?);
-        Some(response)
+        let id = HeaderValue::try_from(id.to_string()).expect("an id has only hexadecimal digits");
+        response.headers_mut().insert(SECOND_OPINION, id);
+        Ok(Some(response))
     }
 }
 

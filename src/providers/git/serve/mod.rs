@@ -4,6 +4,7 @@ pub(super) mod backend;
 pub(super) mod bundle;
 pub(super) mod early;
 pub(super) mod listed;
+pub(super) mod long_request;
 pub(super) mod pack_cache;
 mod relay;
 pub(super) mod relay_state;

@@ -15,11 +15,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::{TryFutureExt, future::BoxFuture};
 use http::{Request, Response, request::Parts};
 
 use super::{
+    backend::PREBUFFER_BYTES_MAX,
     listed::{Listing, advertised},
+    long_request::{LongRequest, all_ids},
     pack_cache::CacheKey,
     relay_state::Advertised,
 };
@@ -33,6 +35,7 @@ use crate::{
     providers::{
         git::{
             browse::Route,
+            mirror::offers::WantsDigest,
             origin::{lister::Lister, template::Remote},
             path::{self, GitRequest},
             protocol::{
@@ -53,12 +56,12 @@ use crate::{
     util::body::buffer_prefix,
 };
 
-/// The limit for a request that is passed through: a million wanted objects.
-const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// A directory or an archive first waits this long, within which a small mirror is ready.
 const SNAPSHOT_DELAY: Duration = Duration::from_secs(1);
 /// The wants of one fetch that the mirror fetches by id. A longer list has listed tips, or blobs that those reach.
 const PARTS_MAX: usize = 16;
+/// The names that one response reports. A pending fetch keeps fewer.
+const TIPS_MAX: usize = 1_000;
 
 /// `None` if only a mirror can respond.
 type Relayed = Result<Option<Response<Body>>, UpdateError>;
@@ -94,9 +97,11 @@ impl Git {
             return Ok(None);
         }
         if let Some(fetch) = fetch.filter(|fetch| !fetch.is_limited()) {
-            let mut response = self.mirrors.read_first_pack(key, &fetch).await;
+            let wants = WantsDigest::of(&all_ids(&head, &sent, "want").await?.value);
+            let mut response = self.mirrors.read_first_pack(key, &fetch, wants).await;
             if let Some(response) = &mut response {
-                response.extensions_mut().insert(self.unstored(key, &fetch));
+                let wants = all_ids(&head, &sent, "want").await?;
+                response.extensions_mut().insert(self.unstored(key, &fetch, &wants.value));
             }
             return Ok(response);
         }
@@ -104,10 +109,16 @@ impl Git {
         self.run_relay(key, mirror, &head, &sent).await
     }
 
-    /// Serves a request of any size by itself, and passes on the origin's refusals.
+    /// Serves a request by itself, and passes on the origin's refusals.
     pub(crate) async fn pass_through(&self, key: &Key, head: Parts, sent: Body) -> Result<Response<Body>, ServeError> {
-        let sent = buffer_prefix(sent, REQUEST_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
-        let sent = sent.into_bytes().map_err(|_| ServeError::NotHeld)?;
+        let sent = match LongRequest::of(&head) {
+            Some(long) => long.outline.bytes.clone(),
+            None => {
+                let sent =
+                    buffer_prefix(sent, PREBUFFER_BYTES_MAX).await.map_err(|error| ServeError::Failed(error.0))?;
+                sent.into_bytes().map_err(|_| ServeError::NotHeld)?
+            }
+        };
         let mut response = if path::classify(&head.method, head.uri.path(), head.uri.query()) == GitRequest::Batch {
             self.lfs.batches.respond(key, Request::from_parts(head, full(sent))).await?
         } else {
@@ -119,16 +130,15 @@ impl Git {
     }
 
     /// Describes the objects that a client is about to get.
-    fn unstored(&self, key: &Key, fetch: &FetchRequest) -> Unstored {
-        let wants = &fetch.wants;
-        let names = self.mirrors.names_of(key, &wants.iter().copied().collect());
+    fn unstored(&self, key: &Key, fetch: &FetchRequest, wants: &BTreeSet<ObjectId>) -> Unstored {
+        let names = self.mirrors.names_of(key, wants);
         // An object that no listing has shown is usually from a new push.
         let is_by_id = !self.mirrors.are_tips(key, wants);
         Unstored {
             scope: None,
             unlisted: fetch.named().or_else(|| is_by_id.then(coverage::initial)),
             parts: wants.iter().take(PARTS_MAX).map(ObjectId::to_string).collect(),
-            tips: names.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
+            tips: names.into_iter().take(TIPS_MAX).map(|(name, id)| (name, id.to_string())).collect(),
         }
     }
 
@@ -209,17 +219,21 @@ impl Relay<'_> {
     }
 
     async fn fetch(&self, sent: &[u8]) -> Relayed {
-        let fetch = match self.mirror {
-            Mirror::WithoutSpace => FetchRequest::read_within(self.head, sent, REQUEST_BYTES_MAX as u64),
-            _ => FetchRequest::read(self.head, sent).filter(|fetch| fetch.is_limited() && fetch.has_sideband()),
-        };
-        let Some(fetch) = fetch else { return Ok(None) };
+        let is_relayed =
+            |fetch: &FetchRequest| self.mirror == Mirror::WithoutSpace || (fetch.is_limited() && fetch.has_sideband());
+        let Some(fetch) = FetchRequest::read(self.head, sent).filter(is_relayed) else { return Ok(None) };
         let Some(fetch) = self.permitted(fetch).await? else { return Ok(None) };
-        let unstored = self.git.unstored(self.key, &fetch);
+        let unstored = {
+            let wants = all_ids(self.head, sent, "want").await.map_err(failed)?;
+            if !self.may_want(&wants.value).await? {
+                return Ok(None);
+            }
+            self.git.unstored(self.key, &fetch, &wants.value)
+        };
         let is_last_resort = self.gate().is_none() && self.mirror == Mirror::WithoutSpace;
         // Without a sideband, an aborted pack looks like a complete one. And the node cannot tell where a named reference is now.
         let mut response = if is_last_resort || !fetch.has_sideband() || fetch.named().is_some() {
-            pass(self.gate(), Cost::Download, Box::pin(self.git.origin.relay(&self.remote, fetch))).await?
+            self.download(fetch).await?
         } else {
             self.share(fetch).await?
         };
@@ -237,14 +251,23 @@ impl Relay<'_> {
         let mirrors = &self.git.mirrors;
         let cache_key = CacheKey::new(&mirrors.store.key_dir(self.key), Caller::Client, self.head, &fetch.encode())
             .with([&b"relayed"[..]])
+            .with(LongRequest::of(self.head).map(|long| &long.outline.digest[..]))
             .reading(fetch.scope(), &mirrors.findings.recent_references(self.key));
+        let produce = Box::pin(self.download(fetch).map_err(ServeError::shortage));
+        mirrors.pack_cache.share(cache_key, || Priority::Normal, None, produce).await.map_err(failed)
+    }
+
+    /// Sends the whole of a fetch to the origin, within its limits.
+    fn download(&self, fetch: FetchRequest) -> impl Future<Output = OriginResult> + use<> {
         let origin = self.git.origin.clone();
         let remote = self.remote.clone();
-        let gate = self.gate();
-        let produce = Box::pin(async move {
-            pass(gate, Cost::Download, Box::pin(origin.relay(&remote, fetch))).await.map_err(ServeError::shortage)
-        });
-        mirrors.pack_cache.share(cache_key, || Priority::Normal, None, produce).await.map_err(failed)
+        let long = LongRequest::of(self.head).cloned();
+        let call = async move {
+            let Some(long) = long else { return origin.relay(&remote, fetch).await };
+            let command = long.encode(&fetch).await.map_err(failed)?;
+            origin.relay_encoded(&remote, command.value, fetch).await
+        };
+        pass(self.gate(), Cost::Download, Box::pin(call))
     }
 
     async fn batch(&self, sent: &Bytes) -> Relayed {
@@ -274,7 +297,7 @@ impl Relay<'_> {
             return Ok(None);
         }
         let Some(commit) = route.tip_in(&references) else { return Ok(route.unknown_revision()) };
-        if !references.ids().contains(&commit) && !self.may_want(&[commit]).await? {
+        if !references.ids().contains(&commit) && !self.may_want(&[commit].into()).await? {
             return Ok(None);
         }
         let fetch = self.gated(Cost::Download, mirrors.fetch_snapshot(&self.remote, commit));
@@ -285,15 +308,14 @@ impl Relay<'_> {
         Ok(Some(response))
     }
 
-    /// Returns the request for the origin, unless that lacks a capability, or could send what a mirror would not have.
+    /// Returns the request for the origin, unless that lacks a capability, or could send more than the wants where that is not allowed.
     async fn permitted(&self, fetch: FetchRequest) -> Result<Option<FetchRequest>, UpdateError> {
         let origin = self.capabilities(fetch.protocol).await?;
         let Some(mut fetch) = origin.and_then(|origin| fetch.for_origin(&origin)) else { return Ok(None) };
         if self.git.mirrors.ref_filter.excludes_some(TAGS) {
             fetch.remove("include-tag");
         }
-        let is_permitted = (!self.is_restricted() || fetch.stays_within_wants()) && self.may_want(&fetch.wants).await?;
-        Ok(is_permitted.then_some(fetch))
+        Ok((!self.is_restricted() || fetch.stays_within_wants()).then_some(fetch))
     }
 
     fn is_restricted(&self) -> bool {
@@ -301,10 +323,10 @@ impl Relay<'_> {
     }
 
     /// Returns whether any object may be relayed, or all `wants` are tips of the filtered listing.
-    async fn may_want(&self, wants: &[ObjectId]) -> Result<bool, UpdateError> {
+    async fn may_want(&self, wants: &BTreeSet<ObjectId>) -> Result<bool, UpdateError> {
         let are_tips = |listings: &[References]| {
             let tips = BTreeSet::from_iter(listings.iter().flat_map(References::ids));
-            wants.iter().all(|id| tips.contains(id))
+            wants.is_subset(&tips)
         };
         if !self.is_restricted() || are_tips(&self.git.mirrors.findings.recent_references(self.key)) {
             return Ok(true);

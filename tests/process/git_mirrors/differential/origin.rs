@@ -7,8 +7,11 @@ use std::{
 
 use rand::{RngExt, rngs::StdRng, seq::IteratorRandom};
 
-use super::REPO;
-use crate::harness::{Upstream, git};
+use super::{REPO, workspace::references};
+use crate::{
+    git_mirrors::long_requests,
+    harness::{Upstream, git},
+};
 
 const MAIN: &str = "refs/heads/main";
 const FIRST_DATE: usize = 1_700_000_000;
@@ -24,6 +27,8 @@ pub(super) struct History {
     /// Each value that a reference has had, as `ID NAME`.
     values: BTreeSet<String>,
     clock: usize,
+    /// The entry of each tree for the folder that never changes, if there is one.
+    bulk: Vec<u8>,
 }
 
 impl History {
@@ -36,6 +41,7 @@ impl History {
             commits: Vec::new(),
             values: BTreeSet::new(),
             clock: FIRST_DATE,
+            bulk: Vec::new(),
         };
         history.git(&["symbolic-ref", "HEAD", MAIN]).await;
         for setting in ["uploadpack.allowFilter", "uploadpack.allowAnySHA1InWant"] {
@@ -44,6 +50,17 @@ impl History {
         let root = history.commit(&[]).await;
         history.set(MAIN, Some(root)).await;
         history
+    }
+
+    /// Adds this many files to all later commits, and as many tags that never change.
+    pub(super) async fn add_bulk(&mut self, count: usize) {
+        long_requests::add_bulk(&self.folder, count, count);
+        let tree = hex::decode(self.git(&["rev-parse", "main:bulk"]).await).unwrap();
+        self.bulk = [b"40000 bulk\0", &tree[..]].concat();
+        self.values.extend(references(&self.folder).await.lines().map(str::to_owned));
+        let main = self.git(&["rev-parse", MAIN]).await;
+        self.commits.push(main.clone());
+        self.set(MAIN, Some(main)).await;
     }
 
     pub(super) async fn change(&mut self, rng: &mut StdRng) {
@@ -122,7 +139,7 @@ impl History {
     async fn commit(&mut self, parents: &[&str]) -> String {
         self.clock += 1;
         let blob = hex::decode(self.write("blob", self.clock.to_string().as_bytes()).await).unwrap();
-        let tree = self.write("tree", &[b"100644 file\0", &blob[..]].concat()).await;
+        let tree = self.write("tree", &[&self.bulk[..], b"100644 file\0", &blob[..]].concat()).await;
         let parents = String::from_iter(parents.iter().map(|id| format!("parent {id}\n")));
         let author = self.author();
         let text = format!("tree {tree}\n{parents}author {author}\ncommitter {author}\n\nchange\n");

@@ -1,0 +1,349 @@
+//! Keeps a long fetch request in a file, so that it can be inspected, relayed and repeated as a short one is.
+//!
+//! Only its [outline](crate::providers::git::protocol::outline) stays in memory, and stands for its body. The [`LongRequest`] travels as an
+//! extension of the request. The few steps that need all its object ids read them within a budget.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use bytesize::ByteSize;
+use flate2::write::GzDecoder;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use http::{HeaderValue, header, request::Parts};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout_at},
+};
+
+use crate::{
+    fs::{Durable, FileReader, FileStream},
+    provider::{self, Body, ServeError, Spooled},
+    providers::git::protocol::{
+        fetch::FetchRequest,
+        object::ObjectId,
+        outline::{Outline, Outliner},
+        packets::{REQUEST_BYTES_MAX, ids_in},
+    },
+    util::memory,
+};
+
+/// The unit of writes, and of the budgets.
+const CHUNK_BYTES: usize = 128 << 10;
+/// A client that takes longer for a chunk has stalled.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The files of all requests.
+const DISK_BYTES: u64 = 8 << 30;
+/// What all requests keep in memory if the disk takes no more.
+const OVERFLOW_BYTES: usize = REQUEST_BYTES_MAX;
+/// The requests that are read into memory at a time. With their ids, they take about four times as much.
+const LOADED_BYTES: usize = 32 << 20;
+/// The requests that are sent to origins at a time. They have their own budget, so that a slow origin delays no other step.
+const RELAYED_BYTES: usize = 128 << 20;
+/// git reads the response only when it has sent its whole request. So this much of a refused one is discarded.
+const DISCARDED_BYTES_MAX: usize = 1 << 30;
+
+/// Receives the long requests of a node.
+pub(crate) struct LongRequests {
+    durable: Durable,
+    /// The directory for the files, which are unlinked as soon as they are open.
+    folder: PathBuf,
+    files: AtomicU64,
+    disk: Arc<Semaphore>,
+    overflow: Arc<Semaphore>,
+    loaded: Budget,
+    relayed: Budget,
+}
+
+/// The body of a long request, without a content encoding.
+pub(crate) struct LongRequest {
+    pub(crate) outline: Outline,
+    content: Content,
+    loaded: Budget,
+    relayed: Budget,
+}
+
+/// Memory that requests wait for. One that exceeds all of it runs alone.
+#[derive(Clone)]
+struct Budget {
+    chunks: Arc<Semaphore>,
+    chunks_max: usize,
+}
+
+/// Its start is in a file, and what the disk has not taken is in memory.
+#[derive(Default)]
+struct Content {
+    file: Option<FileReader>,
+    file_bytes: u64,
+    rest: Vec<Bytes>,
+    length: usize,
+    permits: Vec<OwnedSemaphorePermit>,
+}
+
+/// What was read of a request. Other long requests may wait for its memory, so do not load another while it exists.
+pub(crate) struct Loaded<T> {
+    pub(crate) value: T,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// A request while it arrives.
+struct Receiver<'a> {
+    requests: &'a LongRequests,
+    /// `None` once the disk has taken no more.
+    writer: Option<FileStream>,
+    content: Content,
+    outliner: Outliner,
+    /// When the next chunk is due.
+    deadline: Instant,
+}
+
+impl LongRequests {
+    pub(crate) fn new(durable: &Durable, folder: PathBuf) -> Self {
+        Self {
+            durable: durable.clone(),
+            folder,
+            files: AtomicU64::new(0),
+            disk: Semaphore::new((DISK_BYTES / CHUNK_BYTES as u64) as usize).into(),
+            overflow: Semaphore::new(OVERFLOW_BYTES / CHUNK_BYTES).into(),
+            loaded: Budget::new(LOADED_BYTES),
+            relayed: Budget::new(RELAYED_BYTES),
+        }
+    }
+
+    /// Reads `body` to its end, and makes `head` describe what is kept. See [`Scoped::spool`](crate::provider::Scoped::spool).
+    pub(crate) async fn receive(&self, head: &mut Parts, mut body: Body) -> Result<Spooled, ServeError> {
+        let mut receiver = Receiver::new(self).await;
+        if let Err(error) = receiver.read(head.headers.get(header::CONTENT_ENCODING), &mut body).await {
+            let deadline = receiver.deadline;
+            drop(receiver);
+            let _ = timeout_at(deadline, discard(body)).await;
+            return Err(error);
+        }
+        let Receiver { content, outliner, .. } = receiver;
+        head.headers.remove(header::CONTENT_ENCODING);
+        head.headers.insert(header::CONTENT_LENGTH, content.length.into());
+        let request = Arc::new(LongRequest {
+            outline: outliner.finish(),
+            content,
+            loaded: self.loaded.clone(),
+            relayed: self.relayed.clone(),
+        });
+        head.extensions.insert(request.clone());
+        let outline = request.outline.bytes.clone();
+        let whole = move || provider::body(StreamBody::new(request.clone().chunks().map_ok(Frame::data)));
+        Ok(Spooled { outline, whole: Arc::new(whole) })
+    }
+}
+
+impl<'a> Receiver<'a> {
+    async fn new(requests: &'a LongRequests) -> Self {
+        let path = requests.folder.join(format!("request-{}", requests.files.fetch_add(1, Ordering::Relaxed)));
+        let (writer, file) = requests.durable.unnamed(path).await.ok().unzip();
+        let content = Content { file, ..Content::default() };
+        Self { requests, writer, content, outliner: Outliner::default(), deadline: Instant::now() + CHUNK_TIMEOUT }
+    }
+
+    async fn read(&mut self, encoding: Option<&HeaderValue>, body: &mut Body) -> Result<(), ServeError> {
+        let mut decoder = match encoding.map(HeaderValue::as_bytes) {
+            None => None,
+            Some(b"gzip" | b"x-gzip") => Some(GzDecoder::new(Vec::new())),
+            Some(_) => return Err(invalid("only gzip is supported as its content encoding")),
+        };
+        let mut pending = Vec::new();
+        while let Some(frame) = timeout_at(self.deadline, body.frame()).await.map_err(|_| invalid("it has stalled"))? {
+            let mut data = frame.map_err(invalid)?.into_data().unwrap_or_default();
+            while !data.is_empty() {
+                // One write expands only a part of its input.
+                let taken = match &mut decoder {
+                    Some(decoder) => decoder.write(&data).map_err(invalid)?,
+                    None => pending.write(&data[..data.len().min(CHUNK_BYTES)])?,
+                };
+                if taken == 0 {
+                    return Err(invalid("it continues after the end of its gzip stream"));
+                }
+                data = data.slice(taken..);
+                pending.append(decoder.as_mut().map_or(&mut Vec::new(), GzDecoder::get_mut));
+                self.store(&mut pending, CHUNK_BYTES).await?;
+            }
+        }
+        pending.extend(decoder.map(GzDecoder::finish).transpose().map_err(invalid)?.unwrap_or_default());
+        self.store(&mut pending, 1).await
+    }
+
+    /// Stores `pending` in chunks, until it has fewer than `bytes_min` bytes.
+    async fn store(&mut self, pending: &mut Vec<u8>, bytes_min: usize) -> Result<(), ServeError> {
+        while pending.len() >= bytes_min {
+            let chunk = Vec::from_iter(pending.drain(..pending.len().min(CHUNK_BYTES)));
+            self.content.length += chunk.len();
+            self.deadline = Instant::now() + CHUNK_TIMEOUT;
+            if self.content.length > REQUEST_BYTES_MAX {
+                let limit = ByteSize(REQUEST_BYTES_MAX as u64).display().iec();
+                return Err(invalid(format!(
+                    "it exceeds the limit of {limit:.0}; fetch fewer objects or references at a time"
+                )));
+            }
+            self.outliner.feed(&chunk);
+            if self.write(&chunk).await.is_none() {
+                let permit = self.requests.overflow.clone().try_acquire_owned();
+                let permit = permit.map_err(|_| ServeError::shortage("there is no space for a long request"))?;
+                self.content.permits.push(permit);
+                self.content.rest.push(chunk.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends `chunk` to the file, unless that has ended.
+    async fn write(&mut self, chunk: &[u8]) -> Option<()> {
+        let mut writer = self.writer.take()?;
+        let permit = self.requests.disk.clone().try_acquire_owned().ok()?;
+        writer.write(chunk).await.ok()?;
+        writer.flush().await.ok()?;
+        self.writer = Some(writer);
+        self.content.permits.push(permit);
+        self.content.file_bytes += chunk.len() as u64;
+        Some(())
+    }
+}
+
+impl LongRequest {
+    /// Returns the whole of a request whose body is only an outline.
+    pub(crate) fn of(head: &Parts) -> Option<&Arc<Self>> {
+        head.extensions.get()
+    }
+
+    /// Encodes `fetch`, which was read from the outline, with all that the outline omits.
+    pub(crate) async fn encode(self: &Arc<Self>, fetch: &FetchRequest) -> io::Result<Loaded<Bytes>> {
+        let permit = self.relayed.take(self.content.length).await;
+        let encode = |whole: &[u8]| fetch.encode_with(self.outline.omitted.iter().map(|run| &whole[run.clone()]));
+        Ok(Loaded { value: self.load(encode).await?.value, _permit: Some(permit) })
+    }
+
+    async fn load<T>(self: &Arc<Self>, read: impl FnOnce(&[u8]) -> T) -> io::Result<Loaded<T>> {
+        let permit = self.loaded.take(self.content.length).await;
+        let mut whole = Vec::with_capacity(self.content.length);
+        let mut chunks = self.clone().chunks().boxed();
+        while let Some(chunk) = chunks.try_next().await? {
+            whole.extend_from_slice(&chunk);
+        }
+        Ok(Loaded { value: read(&whole), _permit: Some(permit) })
+    }
+
+    /// The stream keeps the request, and so its share of the budgets.
+    fn chunks(self: Arc<Self>) -> impl Stream<Item = io::Result<Bytes>> + Send {
+        let file_bytes = self.content.file_bytes;
+        let start = stream::iter(self.content.file.clone()).flat_map(move |file| file.bytes(0..file_bytes));
+        start.chain(stream::iter(0..self.content.rest.len()).map(move |index| Ok(self.content.rest[index].clone())))
+    }
+}
+
+impl Budget {
+    fn new(bytes: usize) -> Self {
+        let chunks_max = memory::scaled(bytes).div_ceil(CHUNK_BYTES);
+        Self { chunks: Semaphore::new(chunks_max).into(), chunks_max }
+    }
+
+    async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let chunks = bytes.div_ceil(CHUNK_BYTES).min(self.chunks_max);
+        self.chunks.clone().acquire_many_owned(chunks as u32).await.expect("the semaphore is never closed")
+    }
+}
+
+/// Returns the objects that a request of any length has as its argument `name`, such as `want`.
+///
+/// # Errors
+/// The file of a long request cannot be read.
+pub(crate) async fn all_ids(head: &Parts, body: &[u8], name: &str) -> Result<Loaded<BTreeSet<ObjectId>>, ServeError> {
+    let read = |body: &[u8]| ids_in(head, body, name);
+    match LongRequest::of(head) {
+        Some(request) => request.load(read).await.map_err(ServeError::shortage),
+        None => Ok(Loaded { value: read(body), _permit: None }),
+    }
+}
+
+async fn discard(mut body: Body) {
+    let mut bytes = 0;
+    while bytes < DISCARDED_BYTES_MAX
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        bytes += frame.data_ref().map_or(0, Bytes::len);
+    }
+}
+
+fn invalid(reason: impl ToString) -> ServeError {
+    ServeError::Failed(reason.to_string().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::{Compression, write::GzEncoder};
+    use http::Request;
+
+    use super::*;
+    use crate::{fs::Os, providers::git::protocol::packets::packet};
+
+    fn wants(count: usize) -> Vec<u8> {
+        (0..count).flat_map(|id| packet(format!("want {id:040x}\n").as_bytes())).collect()
+    }
+
+    fn gzip(plain: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(plain).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    async fn receive(requests: &LongRequests, body: Vec<u8>, is_gzip: bool) -> Result<(Parts, Spooled), ServeError> {
+        let (mut head, ()) = Request::new(()).into_parts();
+        if is_gzip {
+            head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+        let spooled = requests.receive(&mut head, provider::full(body)).await?;
+        Ok((head, spooled))
+    }
+
+    #[tokio::test]
+    async fn a_request_is_read_again_from_a_file_or_from_memory() {
+        let folder = tempfile::tempdir().unwrap();
+        let plain = wants(10_000);
+        for (disk_chunks, is_gzip) in [(100, true), (2, false), (0, false)] {
+            let mut requests = LongRequests::new(&Durable::on(Arc::new(Os)), folder.path().to_owned());
+            requests.disk = Semaphore::new(disk_chunks).into();
+            let (head, spooled) =
+                receive(&requests, if is_gzip { gzip(&plain) } else { plain.clone() }, is_gzip).await.unwrap();
+            assert_eq!(spooled.outline, wants(1));
+            assert!((spooled.whole)().collect().await.unwrap().to_bytes() == plain);
+            assert_eq!(all_ids(&head, &spooled.outline, "want").await.unwrap().value.len(), 10_000);
+            assert_eq!(LongRequest::of(&head).unwrap().content.rest.len(), 4_usize.saturating_sub(disk_chunks));
+        }
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn without_a_disk_requests_share_a_budget() {
+        let mut requests = LongRequests::new(&Durable::on(Arc::new(Os)), "/no/such/folder".into());
+        requests.overflow = Semaphore::new(5).into();
+        let first = receive(&requests, wants(10_000), false).await.unwrap();
+        assert!(matches!(receive(&requests, wants(10_000), false).await, Err(ServeError::Overloaded { .. })));
+        drop(first);
+        assert!(receive(&requests, wants(10_000), false).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_damaged_gzip_stream_is_refused() {
+        let requests = LongRequests::new(&Durable::on(Arc::new(Os)), std::env::temp_dir());
+        let packed = gzip(&wants(1_000));
+        for body in [packed[..packed.len() - 20].to_vec(), [&packed[..], b"more"].concat()] {
+            assert!(matches!(receive(&requests, body, true).await, Err(ServeError::Failed(_))));
+        }
+    }
+}
