@@ -20,6 +20,9 @@ use tokio::{
 
 use super::body::{Body, BodyError, body};
 
+/// A request has failed after this long without a byte.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
+
 /// The clock of one call. Clones share it. By default it runs only while the node's HTTP client waits, so a slow disk does not count.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SilenceClock(Arc<Inner>);
@@ -35,12 +38,13 @@ struct State {
     since: Option<Instant>,
     is_continuous: bool,
     has_waited: bool,
+    has_received: bool,
 }
 
 impl SilenceClock {
     /// Starts a clock that each byte resets, but that never stops. It also suits providers with a client of their own.
     pub(crate) fn continuous() -> Self {
-        let state = State { since: Some(Instant::now()), is_continuous: true, has_waited: false };
+        let state = State { since: Some(Instant::now()), is_continuous: true, ..State::default() };
         Self(Arc::new(Inner { state: Mutex::new(state), jumped: Notify::new() }))
     }
 
@@ -58,6 +62,11 @@ impl SilenceClock {
     pub(crate) fn note_received(&self) {
         let mut state = self.state();
         state.since = state.is_continuous.then(Instant::now);
+        state.has_received = true;
+    }
+
+    pub(crate) fn has_received(&self) -> bool {
+        self.state().has_received
     }
 
     /// Corrects the start of the current silence, by what an upstream tier says about the real origin.
@@ -88,7 +97,7 @@ impl SilenceClock {
     }
 
     /// As [`Self::time_body`], for a download that another call has begun.
-    pub(crate) fn time_stream<T: Send + 'static>(self, mut chunks: BoxStream<'static, T>) -> BoxStream<'static, T> {
+    pub(crate) fn time_stream<'a, T: Send + 'a>(self, mut chunks: BoxStream<'a, T>) -> BoxStream<'a, T> {
         let timed = stream::poll_fn(move |context| {
             let polled = chunks.poll_next_unpin(context);
             self.note_poll(&polled);

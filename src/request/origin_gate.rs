@@ -54,7 +54,9 @@ impl OriginGate for Gate {
             Cost::Check => None,
         };
         let permit = admit(shared, key, cost).await?;
-        let (result, upstream) = shared.routing.tiers.origin_call(key, Some(Duration::ZERO)).run(call).await;
+        let context = shared.routing.tiers.origin_call(key, Some(Duration::ZERO));
+        let context = if cost == Cost::Download { context.hedged() } else { context };
+        let (result, upstream) = context.run(call).await;
         // The update that follows reports on the origin's health.
         if let Err(error @ UpdateError::Later { .. }) = &result {
             shared.routing.origins.record(key, Some(error));

@@ -121,7 +121,7 @@ async fn update(shared: &Shared, key: &Key, part: &KeyPart) -> Result<DataVersio
             () = stall_timeout(&progress, limit) => Err(UpdateError::Unavailable(format!("no progress within {limit:?}"))),
         }
     };
-    let (result, upstream) = routing.tiers.origin_call(key, Some(Duration::ZERO)).run(update).await;
+    let (result, upstream) = routing.tiers.origin_call(key, Some(Duration::ZERO)).hedged().run(update).await;
     if context.changed() != Some(false) {
         let source = Source::origin(&shared.context.present.borrow().origin_limits, key);
         routing.counts.fetched(source, context.progress_bytes(), result.is_err());

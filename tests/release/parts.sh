@@ -286,13 +286,19 @@ differential() {
   ignored_tests 'test(/^git_mirrors::differential::/)'
 }
 
+# Packs, LFS objects and listings that stall, with git and in real time.
+stalls() {
+  build_tests
+  run_tests default --run-ignored only -E 'test(/^git_mirrors::stalls::/)'
+}
+
 # Every kind of mirror with its real clients, 20 cold installs at once, and through two tiers. Needs root.
 mirrors() {
   install_clients
   build_tests
   DATAD_TEST_INSTALLS=20 run_tests long --run-ignored all packages::installs::
   DATAD_TEST_TIERS=1 run_tests long --run-ignored all packages::installs::
-  ignored_tests 'test(/^packages::(digests|presets::hangs)::/)'
+  ignored_tests 'test(/^packages::(digests|presets::(hangs|stalls))::/)'
 }
 
 # The recipes for RPM, Nix, RubyGems and others in docs/other-clients.md. Needs root.

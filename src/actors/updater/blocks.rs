@@ -22,15 +22,17 @@ pub(super) fn update(
     let lookup = parts.lookup.clone();
     let routing = parts.routing.clone();
     async move {
-        let is_refresh = context.peers().is_empty() && lookup.own_claim(&key).is_some_and(HolderState::is_there);
+        let is_from_origin = context.peers().is_empty();
+        let is_refresh = is_from_origin && lookup.own_claim(&key).is_some_and(HolderState::is_there);
         // git may take minutes to prepare a pack, so only the silence of a mirror's origin is a failure.
-        let is_watched = context.peers().is_empty() && provider.mount_of(&key).is_some();
+        let is_watched = is_from_origin && provider.mount_of(&key).is_some();
         let clock = SilenceClock::default();
         // The version of a block is in its key.
         let must_be_current = is_refresh || routing.tiers.was_updated(&key) && Block::parse(&key).is_none();
         let update = |context| {
             let call = routing.tiers.origin_call(&key, must_be_current.then_some(Duration::ZERO));
             let call = call.with_handover(routing.validations.handovers.take(&key)).with_clock(clock.clone());
+            let call = if is_from_origin { call.hedged() } else { call };
             let fetch = call_provider(call, &*provider, &key, context, is_refresh).boxed();
             if is_watched { watch_fetch(&routing, &key, &clock, fetch).boxed() } else { fetch }
         };

@@ -41,6 +41,17 @@ pub(crate) struct OriginCall {
     handover: Option<Slot>,
     responded: Option<CancellationToken>,
     clock: SilenceClock,
+    hedging: Hedging,
+}
+
+/// Whether a download that falls silent gets a second attempt.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Hedging {
+    #[default]
+    Off,
+    Allowed,
+    /// The call is one of the two attempts.
+    Attempt,
 }
 
 /// A request extension: the query for the origin, if it does not fit into the key.
@@ -81,6 +92,27 @@ impl OriginCall {
 
     pub(crate) fn with_clock(self, clock: SilenceClock) -> Self {
         Self { clock, ..self }
+    }
+
+    /// Marks a call whose downloads other requests share, so that a silent one gets a second attempt.
+    pub(crate) fn hedged(self) -> Self {
+        Self { hedging: Hedging::Allowed, ..self }
+    }
+
+    pub(crate) fn may_hedge() -> bool {
+        CURRENT.try_with(|call| call.borrow().hedging == Hedging::Allowed).unwrap_or(false)
+    }
+
+    /// Returns whether the current call is an [attempt](Self::attempt).
+    pub(crate) fn is_attempt() -> bool {
+        CURRENT.try_with(|call| call.borrow().hedging == Hedging::Attempt).unwrap_or(false)
+    }
+
+    /// Runs one attempt of a hedged download as a part of the current call. It reports to `clock`.
+    pub(crate) async fn attempt<T>(clock: SilenceClock, work: impl Future<Output = T>) -> T {
+        let (output, upstream) = Self { clock, hedging: Hedging::Attempt, ..Self::for_part() }.run(work).await;
+        Self::add_upstream(upstream);
+        output
     }
 
     /// Returns the clock to which the HTTP client reports its waits.
@@ -166,6 +198,10 @@ impl OriginCall {
         if response.contains_key(AGE_MS) {
             response.remove(header::AGE);
         }
+        Self::add_upstream(observed);
+    }
+
+    fn add_upstream(observed: UpstreamAge) {
         let _ = CURRENT.try_with(|call| {
             let upstream = &mut call.borrow_mut().upstream;
             upstream.age = upstream.age.max(observed.age);

@@ -1,7 +1,7 @@
 //! Sends the requests for one origin. It follows redirects itself, to apply the egress policy to each one and to send credentials
 //! to their own host only, also after an upgrade to HTTPS.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
@@ -12,10 +12,11 @@ use url::Url;
 use super::{
     egress::{is_same_host, redirect_refusal},
     error::{host, is_denial},
+    hedge,
     hosts::KnownHosts,
     progress::UpstreamWait,
     proxy::Proxy,
-    transport::{Reach, Transport},
+    transport::{Bulk, Reach, Transport},
     upstreams::{UpstreamUrls, is_server_failure},
     wrong_content::is_substitute_page,
 };
@@ -175,9 +176,11 @@ impl OriginHttp {
         clock.note_waiting();
         let wait = UpstreamWait::new(&self.hosts, url, &clock);
         let followed = wait.follow(|| Box::pin(self.ask_progress(url, &request)));
+        let first = pin!(wait.repeat(|| self.transmit(url, &request)));
+        let second = async { Box::pin(self.transmit_again(url, &request)).await };
         let mut response = tokio::select! {
             biased;
-            response = wait.repeat(|| self.transmit(url, &request)) => response?,
+            response = hedge::request(first, second) => response?,
             never = followed, if is_same_host(&self.origin, url) => match never {},
         };
         clock.note_received();
@@ -188,7 +191,15 @@ impl OriginHttp {
         {
             return Err(UpdateError::Refused(from_tier(reason.to_str().unwrap_or_default())));
         }
-        Ok(response.map(|content| clock.time_body(content)))
+        Ok(response.map(|content| clock.clone().time_body(content)))
+    }
+
+    /// Repeats a silent request on a connection of its own. Returns no refusal that the repetition itself may have caused.
+    async fn transmit_again(&self, url: &Url, silent: &Request<Bytes>) -> Option<Response<Body>> {
+        let mut request = silent.clone();
+        request.extensions_mut().insert(Bulk);
+        let response = self.transmit(url, &request).await.ok()?;
+        matches!(response.status().as_u16(), 200..=399 | 401 | 404 | 410).then_some(response)
     }
 
     async fn ask_progress(&self, url: &Url, waiting: &Request<Bytes>) -> Result<HeaderMap, UpdateError> {

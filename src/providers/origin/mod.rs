@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   tokens --> client: redirects, credentials, tiers --> transport --> pool: retries --> connections: HTTP/1.1, HTTP/2
-//!              (egress, hosts, progress, upstreams,      (replaceable)                   (proxy, tls)
-//!               wrong_content)
+//!              (egress, hedge, hosts, progress,          (replaceable)                   (proxy, tls)
+//!               upstreams, wrong_content)
 //! ```
 //!
 //! - **One client talks to HTTP origins** (`providers/origin/client.rs`), over a transport that the simulator replaces.
@@ -20,6 +20,7 @@ pub(super) mod client;
 pub(super) mod connections;
 pub(super) mod egress;
 pub(super) mod error;
+pub(super) mod hedge;
 pub(super) mod hosts;
 pub(crate) mod identity;
 pub(super) mod pool;

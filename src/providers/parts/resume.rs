@@ -1,4 +1,4 @@
-//! Resumes an interrupted download.
+//! Resumes an interrupted or silent download.
 //!
 //! The caller must ensure that the rest belongs to the same version. Any progress resets the retry count, so only a
 //! stall ends a long download.
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{
-    StreamExt, TryStreamExt,
+    StreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
 
-use crate::provider::UpdateError;
+use crate::{provider::UpdateError, providers::origin::hedge};
 
 /// The number of retries without progress, and the initial backoff, which doubles each time.
 const ATTEMPTS: u32 = 4;
@@ -32,7 +32,7 @@ struct Download<'a, F> {
     bytes: ByteStream<'a>,
 }
 
-/// Wraps `bytes` so that after an error they continue with `rest(offset)`.
+/// Wraps `bytes` so that after an error they continue with `rest(offset)`. That is also their second attempt after a silence.
 pub(crate) fn resumable<'a, F>(name: String, bytes: ByteStream<'a>, rest: F) -> ByteStream<'a>
 where
     F: Fn(u64) -> BoxFuture<'a, Result<ByteStream<'a>, UpdateError>> + Send + 'a,
@@ -51,7 +51,9 @@ where
 {
     async fn next(&mut self) -> Result<Option<Bytes>, UpdateError> {
         loop {
-            let error = match self.bytes.try_next().await {
+            let Self { rest, offset, bytes, .. } = self;
+            let second = async move { rest(*offset).await.ok() };
+            let error = match hedge::next_chunk(bytes, second).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(bytes)) => {
                     self.offset += bytes.len() as u64;

@@ -16,6 +16,7 @@ mod progress;
 mod references;
 mod relay;
 mod stale;
+mod stalls;
 
 use std::path::Path;
 

@@ -78,6 +78,23 @@ struct Asked {
     batches: usize,
     /// The number of requests for the content of each file.
     reads: BTreeMap<String, usize>,
+    /// The bytes after which the next longer response stalls.
+    stall_after: Option<usize>,
+    /// The flow of that response, which has a receiver while it is open.
+    stalled: Option<watch::Sender<Option<usize>>>,
+    downloads_beside_stall: usize,
+}
+
+impl Asked {
+    /// Returns the flow of a response with this many bytes, if it is the one that stalls.
+    fn stall(&mut self, bytes: usize) -> Option<watch::Receiver<Option<usize>>> {
+        let after = self.stall_after.filter(|after| bytes > *after)?;
+        if let Some(stalled) = &self.stalled {
+            self.downloads_beside_stall += usize::from(!stalled.is_closed());
+            return None;
+        }
+        Some(self.stalled.insert(watch::Sender::new(Some(after))).subscribe())
+    }
 }
 
 impl Upstream {
@@ -155,6 +172,16 @@ impl Upstream {
     /// Lets this number of bytes of each pack and file through, until the next call.
     pub(crate) fn let_through(&self, bytes: usize) {
         self.state.flow.send_replace(Some(bytes));
+    }
+
+    /// Sends only this number of bytes of the next longer pack or file, and keeps its connection open.
+    pub(crate) fn stall_once(&self, bytes: usize) {
+        self.asked().stall_after = Some(bytes);
+    }
+
+    /// The number of further such downloads that began before the stalled one was closed.
+    pub(crate) fn downloads_beside_stall(&self) -> usize {
+        self.asked().downloads_beside_stall
     }
 
     /// Breaks off the packs and files that are being sent.
@@ -274,8 +301,9 @@ async fn serve(stream: TcpStream, state: Arc<State>) {
 
 async fn answer(state: Arc<State>, request: Request<Incoming>) -> io::Result<Sent> {
     let is_paced = request.method() == Method::POST || request.uri().path().starts_with("/files/");
-    let flow = state.flow.subscribe();
-    let answered = answer_at_once(state, request).await?;
+    let answered = answer_at_once(state.clone(), request).await?;
+    let bytes = http_body::Body::size_hint(answered.body()).lower() as usize;
+    let flow = state.asked.lock().unwrap().stall(bytes).unwrap_or_else(|| state.flow.subscribe());
     Ok(answered.map(|body| {
         if is_paced { paced(body, flow).boxed_unsync() } else { body.map_err(|never| match never {}).boxed_unsync() }
     }))

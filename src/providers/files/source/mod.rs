@@ -5,10 +5,12 @@
 //! | `directory` | a local directory, and its rules for links and hidden files |
 //! | `web` | a web server |
 //! | `range` | byte ranges of one version of a file |
+//! | `prefix` | continuing a download without ranges |
 //! | `store` | what goes through `object_store`: S3, and WebDAV listings |
 //! | `s3` | S3's URLs, queries and XML (pure) |
 
 mod directory;
+mod prefix;
 pub(super) mod range;
 mod s3;
 mod store;
@@ -23,7 +25,7 @@ use std::{
 use futures::FutureExt;
 use url::Url;
 
-use self::{directory::Directory, store::Store, web::Web};
+use self::{directory::Directory, prefix::Prefix, store::Store, web::Web};
 use super::{
     config::{FilesConfig, FilesError},
     content::{Compared, Content, Metadata, Representation},
@@ -33,7 +35,12 @@ use super::{
 use crate::{
     key::Key,
     provider::UpdateError,
-    providers::{Origin, credentials::scrub, origin::client::OriginHttp, parts::resumable},
+    providers::{
+        Origin,
+        credentials::scrub,
+        origin::{client::OriginHttp, hedge},
+        parts::resumable,
+    },
     util::body::restarting,
 };
 
@@ -187,13 +194,24 @@ impl Source {
         Content { bytes: resumable(name, content.bytes, rest), ..content }
     }
 
-    /// Repeats an interrupted download of a web server once, and continues if it starts with the same bytes.
+    /// Repeats an interrupted or silent download of a web server, and continues if it starts with the same bytes.
     fn restartable(&self, path: &Key, content: Content) -> Content {
         let Self::Web(web) = self.clone() else { return content };
         let path = path.clone();
         let metadata = content.metadata.clone();
-        let again = async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) };
-        Content { bytes: restarting(content.bytes, again.boxed(), 0), ..content }
+        let again = move || {
+            let web = web.clone();
+            let path = path.clone();
+            let metadata = metadata.clone();
+            async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) }
+        };
+        let after_error = again().boxed();
+        let bytes = hedge::stream(content.bytes, move |delivered: &Prefix| {
+            let delivered = delivered.clone();
+            let whole = again();
+            async move { delivered.strip_from(whole.await?).await }.boxed()
+        });
+        Content { bytes: restarting(bytes, after_error, 0), ..content }
     }
 
     async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {

@@ -38,6 +38,7 @@ use crate::{
             client::{OriginHttp, read_body},
             connections::{CONNECT_TIMEOUT, READ_TIMEOUT},
             error::{OriginError, causes, host, may_pass, transport_error},
+            hedge,
             pool::USER_AGENT,
             proxy::Proxy,
             tls::{OriginCa, SYSTEM_CAS, install_crypto_provider},
@@ -142,7 +143,10 @@ impl Store {
     }
 
     pub(super) async fn get(&self, path: &Key, options: GetOptions) -> Result<Content, UpdateError> {
-        self.content_of(self.store.get_opts(&self.location(path)?, options).await)
+        let location = self.location(path)?;
+        let first = self.store.get_opts(&location, options.clone());
+        let second = async { self.store.get_opts(&location, options).await.ok() };
+        self.content_of(hedge::request(first, second).await)
     }
 
     fn content_of(&self, result: object_store::Result<GetResult>) -> Result<Content, UpdateError> {

@@ -9,10 +9,10 @@ use headers::{ContentLength, ContentRange, Header, HeaderMapExt, LastModified};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use url::Url;
 
-use super::store::Store;
+use super::{prefix, store::Store};
 use crate::{
     key::Key,
-    provider::{Body, UpdateError},
+    provider::{Body, UpdateError, tier::OriginCall},
     providers::{
         files::{
             content::{Compared, Content, Metadata, Representation, seconds_of},
@@ -81,6 +81,14 @@ impl Web {
         let range = header_value(&format!("bytes={offset}-"))?;
         let headers = vec![(header::IF_MATCH, etag.clone()), (header::IF_RANGE, etag.clone()), (header::RANGE, range)];
         let (url, response) = self.send(Method::GET, path, headers).await?;
+        let cannot_resume = || UpdateError::Unavailable(format!("{} cannot resume the download", host(&url)));
+        let is_same = response.headers().get(header::ETAG) == Some(&etag);
+        // The server ignores ranges. After an error, a new download costs no more than skipping, but a silent one has no end yet.
+        if response.status() == StatusCode::OK && is_same && OriginCall::is_attempt() {
+            let content = content_of(response);
+            let (_, bytes) = prefix::split_at(content.bytes, offset).await.ok_or_else(cannot_resume)?;
+            return Ok(Content { bytes, ..content });
+        }
         if response.status() != StatusCode::PARTIAL_CONTENT {
             return Err(OriginError::from_response(&url, response.status(), response.headers()).into());
         }
@@ -88,8 +96,8 @@ impl Web {
             let reaches_end = |last: u64| range.bytes_len().is_none_or(|length| last.checked_add(1) == Some(length));
             range.bytes_range().is_some_and(|(first, last)| first == offset && reaches_end(last))
         });
-        if !is_rest || response.headers().get(header::ETAG) != Some(&etag) {
-            return Err(UpdateError::Unavailable(format!("{} cannot resume the download", host(&url))));
+        if !is_rest || !is_same {
+            return Err(cannot_resume());
         }
         Ok(content_of(response))
     }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     packs::{files_below, packs},
     store::{Mirrors, path_text},
-    transfer::Transfer,
+    transfer::{Transfer, has_succeeded},
 };
 use crate::{
     fs::Durable,
@@ -25,6 +25,7 @@ use crate::{
             serve::bundle::{Bundle, write_record},
         },
         key_store::StagingDir,
+        origin::hedge,
         versions::write_version,
     },
 };
@@ -134,6 +135,15 @@ impl Mirrors {
 
     /// Clones all references, or else branches and tags.
     async fn stage_clone(
+        &self,
+        remote: &Remote,
+        scope: &Scope,
+        context: &UpdateContext,
+    ) -> Result<(StagingDir, Outcome), UpdateError> {
+        hedge::transfer(|| self.run_clone(remote, scope, context), has_succeeded).await
+    }
+
+    async fn run_clone(
         &self,
         remote: &Remote,
         scope: &Scope,

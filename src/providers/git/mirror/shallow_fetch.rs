@@ -8,13 +8,20 @@ use super::{
 };
 use crate::{
     provider::{NoPeers, UpdateContext, UpdateError, UpdateReason},
-    providers::git::{origin::template::Remote, protocol::object::ObjectId},
+    providers::{
+        git::{origin::template::Remote, protocol::object::ObjectId},
+        origin::hedge,
+    },
 };
 
 impl Mirrors {
     /// Fetches `commit`, which may also be a tag, without its history.
     pub(crate) async fn fetch_snapshot(&self, remote: &Remote, commit: ObjectId) -> Result<Snapshot, UpdateError> {
         let _permit = self.fetch_permits.acquire().await;
+        hedge::transfer(|| self.stage_snapshot(remote, commit), Result::is_ok).await
+    }
+
+    async fn stage_snapshot(&self, remote: &Remote, commit: ObjectId) -> Result<Snapshot, UpdateError> {
         let staging = self.store.staging()?;
         self.init(staging.path(), commit.format()).await?;
         let path = path_text(staging.path())?;

@@ -6,13 +6,16 @@ use super::{scratch::Scratch, store::Mirrors};
 use crate::{
     key::{Key, NodeName},
     provider::{UpdateContext, UpdateError},
-    providers::git::{
-        origin::template::Remote,
-        process::{
-            program::Outcome,
-            stderr::{broken_object, is_object_refused},
+    providers::{
+        git::{
+            origin::template::Remote,
+            process::{
+                program::Outcome,
+                stderr::{broken_object, is_object_refused},
+            },
+            protocol::{bases::OTHERS_MAX, object::ObjectId, plan::Broken},
         },
-        protocol::{bases::OTHERS_MAX, object::ObjectId, plan::Broken},
+        origin::hedge,
     },
 };
 
@@ -69,14 +72,21 @@ impl<'a> Transfer<'a> {
 
     /// Fetches one pack. After a success, the repository has `ids` and all that they reach.
     pub(super) async fn fetch(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<Outcome, UpdateError> {
+        // A second attempt shares it, because stalled transfers may have all permits.
+        let _permit = self.mirrors.fetch_permits.acquire().await;
+        let (scratch, outcome) = hedge::transfer(|| self.stage(ids, bases), has_succeeded).await?;
+        self.publish(scratch, outcome).await
+    }
+
+    /// Fetches one pack into a new scratch repository.
+    async fn stage(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<(Scratch, Outcome), UpdateError> {
         let Self { mirrors, remote, context, .. } = *self;
-        let _permit = mirrors.fetch_permits.acquire().await;
         if self.may_receive(bases) {
             let scratch = self.scratch(ids, bases).await?;
             if let Some(outcome) =
                 mirrors.monitored(self.receive(&scratch, ids, bases), scratch.path(), context).await?
             {
-                return self.publish(scratch, outcome).await;
+                return Ok((scratch, outcome));
             }
         }
         let scratch = self.scratch(ids, bases).await?;
@@ -88,7 +98,7 @@ impl<'a> Transfer<'a> {
             mirrors.monitored(mirrors.program.run_with_input(run, input.into()), scratch.path(), context).await?;
         // git only warns if a shallow origin has sent an incomplete history.
         outcome.success &= !outcome.stderr.contains("shallow roots");
-        self.publish(scratch, outcome).await
+        Ok((scratch, outcome))
     }
 
     pub(super) async fn scratch(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> std::io::Result<Scratch> {
@@ -102,4 +112,9 @@ impl<'a> Transfer<'a> {
         }
         Ok(outcome)
     }
+}
+
+/// Returns whether git has filled the folder of a transfer.
+pub(super) fn has_succeeded<F>(staged: &Result<(F, Outcome), UpdateError>) -> bool {
+    staged.as_ref().is_ok_and(|(_, outcome)| outcome.success)
 }

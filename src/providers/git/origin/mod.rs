@@ -4,6 +4,7 @@ pub(super) mod client;
 pub(super) mod discovery;
 pub(super) mod lister;
 mod operation;
+mod splice;
 pub(super) mod template;
 pub(super) mod templates;
 pub(super) mod tiers;

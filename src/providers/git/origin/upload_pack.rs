@@ -1,21 +1,27 @@
 //! Sends commands to `git-upload-pack` of an HTTP origin, without a git process.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures::{
-    StreamExt, TryStreamExt,
+    FutureExt, StreamExt, TryStreamExt,
+    future::{BoxFuture, ready},
     stream::{self, BoxStream},
 };
-use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::time::timeout;
 use url::Url;
 
-use super::{client::OriginClient, discovery::VERSION_2, template::Remote};
+use super::{
+    client::OriginClient,
+    discovery::VERSION_2,
+    splice::{self, Position},
+    template::Remote,
+};
 use crate::{
-    provider::{Body, SECOND_OPINION, UpdateError, body},
+    provider::{Body, SECOND_OPINION, UpdateError, body, tier::OriginCall},
     providers::{
         git::protocol::{
             capabilities::Protocol,
@@ -23,8 +29,10 @@ use crate::{
             packets::{self, FLUSH, result},
         },
         origin::{
-            client::{Target, chunks, request},
+            client::{OriginHttp, Target, chunks, request},
             error::{parse_url, successful},
+            hedge,
+            transport::Bulk,
         },
     },
 };
@@ -37,6 +45,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const START_BYTES: usize = 8;
 
 type Chunks = BoxStream<'static, Result<Bytes, UpdateError>>;
+/// Returns the body of a request. It is called for each attempt, so that a long one is not in memory during the response.
+pub(crate) type EncodeCommand = Arc<dyn Fn() -> BoxFuture<'static, Result<Bytes, UpdateError>> + Send + Sync>;
 
 impl OriginClient {
     /// Returns the final URL and its response, whatever the status.
@@ -47,29 +57,29 @@ impl OriginClient {
         protocol: Protocol,
         command: Bytes,
     ) -> Result<(Url, Response<Body>), UpdateError> {
-        let url = parse_url(&format!("{}/git-upload-pack", repository.trim_end_matches('/')))?;
-        let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, REQUEST_TYPE), (header::ACCEPT, RESULT_TYPE)]);
-        headers.extend((protocol == Protocol::V2).then_some(VERSION_2));
-        self.http(url.clone(), remote, Target::Repository)
-            .send(&url, request(Method::POST, headers).map(|_| command))
-            .await
+        let (url, request) = command_request(repository, protocol, command)?;
+        self.http(url.clone(), remote, Target::Repository).send(&url, request).await
     }
 
     /// Sends a client's fetch with the node's credentials. No header passes in either direction. A refusal by git is marked with
     /// [`SECOND_OPINION`], and the body of an incomplete response fails, so that neither is cached.
     pub(crate) async fn relay(&self, remote: &Remote, fetch: FetchRequest) -> Result<Response<Body>, UpdateError> {
-        self.relay_encoded(remote, fetch.encode(), fetch).await
+        let command = fetch.encode();
+        self.relay_encoded(remote, Arc::new(move || ready(Ok(command.clone())).boxed()), fetch).await
     }
 
-    /// Like [`Self::relay`], for a `command` of which `fetch` may be only the outline.
+    /// Like [`Self::relay`], for a command of which `fetch` may be only the outline.
     pub(crate) async fn relay_encoded(
         &self,
         remote: &Remote,
-        command: Bytes,
+        encode: EncodeCommand,
         fetch: FetchRequest,
     ) -> Result<Response<Body>, UpdateError> {
-        let response = successful(self.post(remote, &remote.url, fetch.protocol, command).await?)?;
-        let mut rest = chunks(response.into_body()).fuse().boxed();
+        let (url, request) = command_request(&remote.url, fetch.protocol, ())?;
+        let http = self.http(url.clone(), remote, Target::Repository);
+        let command = encode().await?;
+        let response = successful(http.send(&url, request.clone().map(|()| command)).await?)?;
+        let mut rest = chunks(hedged(response.into_body(), http, url, request, encode)).fuse().boxed();
         let mut start = BytesMut::new();
         while start.len() < START_BYTES
             && let Some(chunk) = next(&mut rest).await?
@@ -88,6 +98,32 @@ impl OriginClient {
         }
         Ok(response)
     }
+}
+
+fn command_request<B>(repository: &str, protocol: Protocol, command: B) -> Result<(Url, Request<B>), UpdateError> {
+    let url = parse_url(&format!("{}/git-upload-pack", repository.trim_end_matches('/')))?;
+    let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, REQUEST_TYPE), (header::ACCEPT, RESULT_TYPE)]);
+    headers.extend((protocol == Protocol::V2).then_some(VERSION_2));
+    Ok((url, request(Method::POST, headers).map(|_| command)))
+}
+
+/// Gives the response to `request` a second attempt if it falls silent. The pack cache reads it in a task of its own.
+fn hedged(response: Body, http: OriginHttp, url: Url, request: Request<()>, encode: EncodeCommand) -> Body {
+    let all = hedge::stream(chunks(response), move |sent: &Position| {
+        let sent = sent.clone();
+        let http = http.clone();
+        let url = url.clone();
+        let mut request = request.clone();
+        request.extensions_mut().insert(Bulk);
+        let command = encode();
+        let rest = async move {
+            let command = command.await.ok()?;
+            let second = successful(http.send(&url, request.map(|()| command)).await.ok()?).ok()?;
+            splice::rest_after(sent, chunks(second.into_body())).await
+        };
+        rest.boxed()
+    });
+    OriginCall::for_part().scope_body(body(StreamBody::new(all.map_ok(Frame::data))))
 }
 
 /// Fails at the end of a response that git has aborted. A web server in front of it ends that like any other.

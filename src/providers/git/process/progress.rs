@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     fs::Durable,
-    provider::{Capacity, UpdateContext, UpdateError},
+    provider::{Capacity, UpdateContext, UpdateError, tier::OriginCall},
     providers::{
         key_store::{KeyStore, tree_bytes},
         programs::child_memory_limit,
@@ -49,7 +49,7 @@ pub(super) async fn report_cpu_time<T>(group: Option<u32>) -> T {
     loop {
         tokio::time::sleep(CPU_INTERVAL).await;
         if time.has_grown().await {
-            context.note_work();
+            note_work(&context);
         }
     }
 }
@@ -83,7 +83,7 @@ pub(crate) async fn monitored<T>(
             return outcome;
         }
         if grown > 0 || computed {
-            context.note_work();
+            note_work(context);
         }
         if current.bytes <= initial.bytes && current.usage.memory > references_bytes_max {
             return Err(UpdateError::Unavailable("the origin's reference listing exceeds the memory limit".to_owned()));
@@ -93,6 +93,12 @@ pub(crate) async fn monitored<T>(
         }
         previous = current;
     }
+}
+
+/// Reports to the update, and to the clock of the transfer, which may get a second attempt.
+fn note_work(context: &UpdateContext) {
+    context.note_work();
+    OriginCall::clock().note_received();
 }
 
 pub(crate) fn has_free_space(Capacity { used, total }: Capacity) -> bool {

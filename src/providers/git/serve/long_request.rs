@@ -222,11 +222,11 @@ impl LongRequest {
         head.extensions.get()
     }
 
-    /// Encodes `fetch`, which was read from the outline, with all that the outline omits.
-    pub(crate) async fn encode(self: &Arc<Self>, fetch: &FetchRequest) -> io::Result<Loaded<Bytes>> {
+    /// Encodes `fetch`, which was read from the outline, with all that the outline omits. The result counts as relayed while it exists.
+    pub(crate) async fn encode(self: Arc<Self>, fetch: FetchRequest) -> io::Result<Bytes> {
         let permit = self.relayed.take(self.content.length).await;
         let encode = |whole: &[u8]| fetch.encode_with(self.outline.omitted.iter().map(|run| &whole[run.clone()]));
-        Ok(Loaded { value: self.load(encode).await?.value, _permit: Some(permit) })
+        Ok(Bytes::from_owner(Loaded { value: self.load(encode).await?.value, _permit: Some(permit) }))
     }
 
     async fn load<T>(self: &Arc<Self>, read: impl FnOnce(&[u8]) -> T) -> io::Result<Loaded<T>> {
@@ -244,6 +244,12 @@ impl LongRequest {
         let file_bytes = self.content.file_bytes;
         let start = stream::iter(self.content.file.clone()).flat_map(move |file| file.bytes(0..file_bytes));
         start.chain(stream::iter(0..self.content.rest.len()).map(move |index| Ok(self.content.rest[index].clone())))
+    }
+}
+
+impl AsRef<[u8]> for Loaded<Bytes> {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
     }
 }
 

@@ -15,7 +15,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{TryFutureExt, future::BoxFuture};
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{Request, Response, request::Parts};
 
 use super::{
@@ -264,8 +264,9 @@ impl Relay<'_> {
         let long = LongRequest::of(self.head).cloned();
         let call = async move {
             let Some(long) = long else { return origin.relay(&remote, fetch).await };
-            let command = long.encode(&fetch).await.map_err(failed)?;
-            origin.relay_encoded(&remote, command.value, fetch).await
+            let outline = fetch.clone();
+            let encode = move || long.clone().encode(outline.clone()).map_err(failed).boxed();
+            origin.relay_encoded(&remote, Arc::new(encode), fetch).await
         };
         pass(self.gate(), Cost::Download, Box::pin(call))
     }

@@ -13,6 +13,7 @@ mod protocols;
 mod quirks;
 mod rules;
 mod slow;
+mod stalls;
 mod steering;
 mod tiers;
 mod variants;
