@@ -123,6 +123,12 @@ impl Cluster for Handle {
         }
     }
 
+    async fn until_relay_fails(&self, witness: &Key) {
+        if let Some(shared) = self.shared.upgrade() {
+            origin_watch::until_relay_fails(&shared.routing, witness).await;
+        }
+    }
+
     async fn origin_verdict(&self, key: &Key) -> OriginVerdict {
         let Some(shared) = self.shared.upgrade() else { return OriginVerdict::Unknown };
         origin_verdict::of_check(&shared, key).await

@@ -331,6 +331,10 @@ pub(crate) trait Cluster: Send + Sync {
     /// Completes when the request for `key`, which is not held, counts as failed although it goes on. Cancel safe.
     async fn until_fetch_fails(&self, key: &Key);
 
+    /// Completes when a request that this node starts to relay now is not worth waiting for, because its origin is down. `witness`
+    /// is a key that can be probed in its place. Cancel safe.
+    async fn until_relay_fails(&self, witness: &Key);
+
     /// Waits until the rate limits allow a short origin request outside of an update.
     async fn pace(&self, key: &Key) -> Result<(), UpdateError>;
 

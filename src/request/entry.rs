@@ -13,7 +13,7 @@ use super::{
     early_response::send,
     hit::from_memory,
     policy::ServeStale,
-    removed_parent,
+    removed_parent, retry,
     route::Router,
     stale_warning, zone_reads,
 };
@@ -95,8 +95,13 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
             copy = age::of_response(shared, key, began, &mut response);
         } else if let Some(max_age) = expired {
             drop(response);
-            response =
-                Box::pin(send_once(shared, key, &parts, provider::empty(), Some(Recheck::Expired(max_age)))).await?;
+            let recheck =
+                |max_age| send_once(shared, key, &parts, provider::empty(), Some(Recheck::Expired(max_age))).boxed();
+            response = match limit {
+                // A limit that the request states holds for each attempt.
+                Some(_) => recheck(max_age).await?,
+                None => Box::pin(retry::as_first_attempt(shared, key, &parts, max_age, recheck)).await?,
+            };
             copy = age::of_response(shared, key, began, &mut response);
         }
         let mut response = with_blocks(shared, key, &parts, response).await?;

@@ -71,6 +71,7 @@ mod removed_parent;
 mod replay;
 mod restart;
 mod resume;
+mod retry;
 mod revalidate;
 mod route;
 mod scoped_update;

@@ -213,14 +213,14 @@ impl OriginCheck {
             checked = &mut check => {
                 let took = self.now() - began;
                 if checked == Err(StaleReason::Unavailable) && took >= SLOW_ERROR && counts() {
-                    origin_watch::record_slow_failure(&routing.origins, &self.subject(), took);
+                    origin_watch::record_slow_failure(routing, &self.subject(), took);
                 }
                 return checked;
             }
             Some(()) = responded.run_until_cancelled(origin_watch::until_silent(routing, key, &clock)) => {}
         }
         if counts() {
-            origin_watch::record_silence(&routing.origins, &self.subject(), clock.elapsed());
+            origin_watch::record_silence(routing, &self.subject(), clock.elapsed());
         }
         if !had_failed {
             warn!(%key, "validation timed out; the copy counts as stale until the origin responds");

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   0 s     a request falls silent at one member
-//!   4.5 s   every member probes its key, and a second one
-//!   24.5 s  each member whose two probes have failed counts the origin as down
+//!   4.5 s   every member probes its key, and two others
+//!   24.5 s  each member whose probes have all failed counts the origin as down
 //! ```
 //!
 //! Otherwise a client would wait for two failures at each member in turn. No member adopts the verdict of another, whose own link
@@ -25,15 +25,17 @@ use crate::{
 };
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many known keys are searched for the second one.
+/// The other keys that are probed. If only some keys hang, one that answers keeps the origin from counting as down.
+const OTHER_KEYS: usize = 2;
+/// How many known keys are searched for those.
 const CANDIDATES_MAX: usize = 256;
 
 /// Tells all members about this node's suspicions. Runs until the node stops.
 pub(crate) async fn spread(shared: &Arc<Shared>) {
     loop {
         let key = shared.routing.suspicions.next().await;
-        let second = second_key(shared, &key).await;
-        let keys = Vec::from_iter([key].into_iter().chain(second));
+        let others = other_keys(shared, &key).await;
+        let keys = Vec::from_iter([key].into_iter().chain(others));
         let view = shared.lookup.view.snapshot();
         for member in view.alive().filter(|member| !member.observer && member.name != shared.context.name) {
             tell(shared, member.name.clone(), Suspect::Origin(keys.clone()));
@@ -84,17 +86,21 @@ fn tell(shared: &Arc<Shared>, node: NodeName, call: Suspect) {
     });
 }
 
-/// Chooses the held key that tells a hanging `key` from a hanging origin. It prefers metadata, because artifacts may be on another host.
-async fn second_key(shared: &Shared, key: &Key) -> Option<Key> {
+/// Chooses the held keys that tell a hanging `key` from a hanging origin. It prefers metadata, because artifacts may be on another host.
+async fn other_keys(shared: &Shared, key: &Key) -> Vec<Key> {
     let Shared { context, lookup, routing, ports, .. } = shared;
     let origin = routing.origins.name_of(key);
     let last_good = routing.origins.breaker().last_good(context.uptime(), &origin);
     let prefix = if origin.is_empty() { String::new() } else { format!("{origin}/") };
-    let known = ports.registry.keys(Which::All, None, &prefix, CANDIDATES_MAX).await.unwrap_or_default();
+    let mut known = ports.registry.keys(Which::All, None, &prefix, CANDIDATES_MAX).await.unwrap_or_default();
+    known.retain(|other| Some(other) != last_good.as_ref());
     let mut candidates = Vec::from_iter(last_good.into_iter().chain(known));
     let is_derived = |other: &Key| context.mount_of(other).is_some_and(|mount| mount.0.is_derived(other));
     candidates.retain(|other| other != key && Block::parse(other).is_none() && !is_derived(other));
     candidates.retain(|other| routing.origins.name_of(other) == origin && !lookup.ready_holders(other).is_empty());
     let is_metadata = |other: &Key| context.mount_of(other).is_some_and(|mount| mount.0.is_mutable(other));
-    candidates.into_iter().min_by_key(|other| !is_metadata(other))
+    let has_metadata = candidates.iter().any(is_metadata);
+    candidates.retain(|other| is_metadata(other) == has_metadata);
+    candidates.truncate(OTHER_KEYS);
+    candidates
 }

@@ -2,7 +2,7 @@
 //!
 //! A failure by silence cancels nothing: the request goes on, and a late response ends the failure.
 
-use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use tokio::{
@@ -13,9 +13,12 @@ use tracing::debug;
 
 use super::{origins::Origins, routing::Routing};
 use crate::{
-    core::router::{SILENCE_MAX, SUSPECT_AFTER, StaleReason, Subject},
+    core::router::{SUSPECT_AFTER, StaleReason, Subject},
     key::Key,
-    provider::{Scope, UpdateError, silence::SilenceClock},
+    provider::{
+        Provider, Scope, UpdateError,
+        silence::{SILENCE_MAX, SilenceClock},
+    },
 };
 
 /// Ends a check or a probe that never gets a response.
@@ -25,6 +28,8 @@ pub(crate) const SLOW_ERROR: Duration = Duration::from_secs(5);
 
 /// How often the key of a failed fetch is probed while that fetch still hangs.
 const FETCH_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between the probes of an isolated key.
+const ISOLATED_PROBE_PAUSE: Duration = Duration::from_secs(5);
 /// How often a silent request tries to raise a suspicion. An earlier one, or a response to another request, may hold it back.
 const SUSPICION_RETRY: Duration = Duration::from_millis(500);
 /// How often a waiting check looks whether its origin is down.
@@ -39,6 +44,8 @@ pub(crate) enum ProbeCause {
     SuspectedOrigin,
     /// A HEAD request for the key is unanswered at some member.
     SuspectedKey,
+    /// The key has failed here while its origin responds.
+    Isolated,
 }
 
 /// Completes when the request for `key` has been silent for too long. Meanwhile, probes find out whether the origin answers anything else.
@@ -70,6 +77,27 @@ pub(crate) async fn until_failed(origins: &Origins, subject: &Subject) {
     }
 }
 
+/// Completes when a relayed request that starts now is not worth waiting for, because its origin is down. Its silence has the members
+/// probe `witness`, a key of that origin. Cancel safe.
+pub(crate) async fn until_relay_fails(routing: &Arc<Routing>, witness: &Key) {
+    let origins = &routing.origins;
+    let subject = (witness.clone(), Scope::all());
+    let failed = async {
+        // The origin may be back.
+        sleep(origins.recovery_wait(witness)).await;
+        until_failed(origins, &subject).await;
+    };
+    let suspected = async {
+        until_silent(routing, witness, &SilenceClock::continuous()).await;
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        () = failed => {}
+        () = suspected => {}
+    }
+}
+
 /// Has all members probe the origin of `key`, unless it answers other requests or has just been suspected.
 pub(crate) fn raise_suspicion(routing: &Routing, key: &Key) {
     let origins = &routing.origins;
@@ -81,14 +109,47 @@ pub(crate) fn raise_suspicion(routing: &Routing, key: &Key) {
 }
 
 /// Records that a request has failed by its silence.
-pub(crate) fn record_silence(origins: &Origins, subject: &Subject, silent: Duration) {
-    origins.record(&subject.0, Some(&timed_out(silent)));
-    record_slow_failure(origins, subject, silent);
+pub(crate) fn record_silence(routing: &Arc<Routing>, subject: &Subject, silent: Duration) {
+    routing.origins.record(&subject.0, Some(&timed_out(silent)));
+    record_slow_failure(routing, subject, silent);
 }
 
-pub(crate) fn record_slow_failure(origins: &Origins, subject: &Subject, silent: Duration) {
+pub(crate) fn record_slow_failure(routing: &Arc<Routing>, subject: &Subject, silent: Duration) {
+    let origins = &routing.origins;
     let origin = origins.name_of(&subject.0);
     origins.breaker().record_failure(origins.context.uptime(), &origin, subject, silent);
+    watch_if_isolated(routing, subject);
+}
+
+fn isolate(routing: &Arc<Routing>, subject: &Subject) {
+    routing.origins.breaker().isolate(routing.origins.context.uptime(), subject);
+    watch_if_isolated(routing, subject);
+}
+
+/// Probes an isolated `subject` in the background until it gets a response.
+fn watch_if_isolated(routing: &Arc<Routing>, subject: &Subject) {
+    let context = &routing.origins.context;
+    let is_new = routing.origins.breaker().begin_watch(context.uptime(), subject);
+    if is_new {
+        context.spawn(watch_isolated(routing.clone(), subject.clone()).boxed());
+    }
+}
+
+async fn watch_isolated(routing: Arc<Routing>, subject: Subject) {
+    let origins = &routing.origins;
+    let origin = origins.name_of(&subject.0);
+    loop {
+        sleep(ISOLATED_PROBE_PAUSE).await;
+        let now = origins.context.uptime();
+        if !origins.breaker().continue_watch(now, &subject) {
+            return;
+        }
+        // One probe covers all keys of an origin that is down.
+        let is_down = origins.breaker().is_down(now, &origin);
+        if !is_down && reserve_probe(origins, &subject.0) {
+            let _ = timeout(CHECK_TIMEOUT, probe(&routing, &subject, ProbeCause::Isolated)).await;
+        }
+    }
 }
 
 /// Runs a mirror's `fetch`, which reports to `clock`.
@@ -105,7 +166,7 @@ pub(crate) async fn watch_fetch(
         biased;
         result = &mut fetch => {
             if matches!(result, Err(UpdateError::Unavailable(_))) && clock.elapsed() >= SLOW_ERROR {
-                record_slow_failure(origins, &subject, clock.elapsed());
+                record_slow_failure(routing, &subject, clock.elapsed());
             }
             return result;
         }
@@ -116,9 +177,9 @@ pub(crate) async fn watch_fetch(
     if had_failed && !origins.has_failed(&subject) {
         return fetch.await;
     }
-    record_silence(origins, &subject, clock.elapsed());
+    record_silence(routing, &subject, clock.elapsed());
     // Further requests join this fetch, so responses for other keys do not help them.
-    origins.breaker().isolate(origins.context.uptime(), &subject);
+    isolate(routing, &subject);
     loop {
         if let Ok(result) = timeout(FETCH_PROBE_INTERVAL, &mut fetch).await {
             return result;
@@ -177,31 +238,38 @@ pub(crate) fn probe_suspect(routing: &Arc<Routing>, key: Key, cause: ProbeCause)
 
 fn spawn_probe(routing: &Arc<Routing>, key: Key, cause: ProbeCause, permit: Option<OwnedSemaphorePermit>) {
     let origins = &routing.origins;
-    if origins.context.is_offline
-        || origins.rate_limit(&key).is_some()
-        || origins.reserve(&key, Duration::ZERO).is_none()
-    {
+    if !reserve_probe(origins, &key) {
         return;
     }
     let routing = routing.clone();
     origins.context.spawn(async move {
-        let _ = timeout(CHECK_TIMEOUT, probe(&routing, &key, cause)).await;
+        let _ = timeout(CHECK_TIMEOUT, probe(&routing, &(key, Scope::all()), cause)).await;
         drop(permit);
     });
 }
 
-async fn probe(routing: &Routing, key: &Key, cause: ProbeCause) {
+/// Returns whether the rate limits allow a probe now, and if so counts it.
+fn reserve_probe(origins: &Origins, key: &Key) -> bool {
+    !origins.context.is_offline && origins.rate_limit(key).is_none() && origins.reserve(key, Duration::ZERO).is_some()
+}
+
+async fn probe(routing: &Arc<Routing>, subject: &Subject, cause: ProbeCause) {
+    let key = &subject.0;
     let origins = &routing.origins;
     let Some(provider) = &origins.context.provider else { return };
     let origin = origins.name_of(key);
     let clock = SilenceClock::continuous();
     let call = routing.tiers.origin_call(key, None).with_clock(clock.clone());
-    let mut asked = pin!(call.run(AssertUnwindSafe(async { provider.is_at_origin(key).await }).catch_unwind()));
+    let mut asked = pin!(call.run(AssertUnwindSafe(ask(&**provider, subject, cause)).catch_unwind()));
     let (result, upstream) = tokio::select! {
         biased;
         ended = &mut asked => ended,
         () = clock.reaches(SILENCE_MAX) => {
-            record_failed_probe(origins, key, cause, clock.elapsed());
+            record_failed_probe(routing, subject, cause, clock.elapsed());
+            if cause == ProbeCause::Isolated {
+                // The next one has to fail before the isolation expires.
+                return;
+            }
             asked.await
         }
     };
@@ -214,7 +282,7 @@ async fn probe(routing: &Routing, key: &Key, cause: ProbeCause) {
         // The node has decided these by itself.
         Ok(None) | Err(UpdateError::Failed(_) | UpdateError::Forbidden(_) | UpdateError::NoStore) => {}
         Err(UpdateError::Unavailable(_) | UpdateError::Loop(_)) => {
-            record_failed_probe(origins, key, cause, clock.elapsed())
+            record_failed_probe(routing, subject, cause, clock.elapsed())
         }
         _ => {
             if StaleReason::outage_of(&upstream).is_some() {
@@ -222,16 +290,35 @@ async fn probe(routing: &Routing, key: &Key, cause: ProbeCause) {
             } else {
                 origins.record_response(&origin, key);
             }
-            // The probe of a repository lists only one reference.
-            if provider.scoped(key).is_none() {
-                origins.breaker().end_isolation(&(key.clone(), Scope::all()));
+            if cause == ProbeCause::Isolated || provider.scoped(key).is_none() {
+                origins.breaker().end_isolation(subject);
             }
         }
     }
 }
 
-fn record_failed_probe(origins: &Origins, key: &Key, cause: ProbeCause, silent: Duration) {
+/// Returns whether the origin has the key. Of a repository, it lists only one reference, unless the listing of a scope has failed.
+async fn ask(provider: &dyn Provider, (key, scope): &Subject, cause: ProbeCause) -> Result<Option<bool>, UpdateError> {
+    let Some(scoped) = provider.scoped(key).filter(|_| cause == ProbeCause::Isolated) else {
+        return provider.is_at_origin(key).await;
+    };
+    match scoped.validate_scope(key, scope).await {
+        Ok(_) => Ok(Some(true)),
+        Err(UpdateError::NotFound) => Ok(Some(false)),
+        Err(error) => Err(error),
+    }
+}
+
+fn record_failed_probe(routing: &Arc<Routing>, subject: &Subject, cause: ProbeCause, silent: Duration) {
+    let origins = &routing.origins;
+    let key = &subject.0;
     let now = origins.context.uptime();
+    if cause == ProbeCause::Isolated {
+        if silent >= SLOW_ERROR {
+            origins.breaker().confirm_isolation(now, subject);
+        }
+        return;
+    }
     let origin = origins.name_of(key);
     origins.health().record_failed_probe(now, &origin);
     if silent < SLOW_ERROR {
@@ -239,7 +326,7 @@ fn record_failed_probe(origins: &Origins, key: &Key, cause: ProbeCause, silent: 
     }
     let is_against_origin = origins.breaker().record_silence(now, &origin, key, silent);
     if cause == ProbeCause::SuspectedKey {
-        origins.breaker().isolate(now, &(key.clone(), Scope::all()));
+        isolate(routing, subject);
     }
     // This starts the periodic probes, which keep the outage known on a node without requests.
     if is_against_origin && cause != ProbeCause::OwnRequest {

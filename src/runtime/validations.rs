@@ -11,7 +11,7 @@ use std::{
 
 use super::running_checks::RunningChecks;
 use crate::{
-    core::router::{Awaits, StaleReason, Validated, Wait},
+    core::router::{Awaits, Retries, StaleReason, Validated, Wait},
     key::{Key, NodeName},
     net::{
         CallError,
@@ -103,6 +103,7 @@ pub(crate) struct Validations {
     recent_scopes: Mutex<TtlMap<(Key, Scope), Confirmation>>,
     pub(crate) handovers: Handovers,
     recent: Sharded<TtlMap<Key, Confirmation>>,
+    retries: Mutex<Retries>,
     tickets: AtomicU64,
     counts: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -123,6 +124,7 @@ impl Default for Validations {
             recent_scopes: Mutex::new(TtlMap::new(RECENT_MAX)),
             handovers: Handovers::default(),
             recent: Sharded::new(|| TtlMap::new(RECENT_MAX / SHARDS)),
+            retries: Mutex::default(),
             tickets: AtomicU64::new(0),
             counts: Mutex::new(results.map(|result| (label(result), 0)).collect()),
         }
@@ -132,6 +134,10 @@ impl Default for Validations {
 impl Validations {
     pub(crate) fn ticket(&self, at: Duration) -> Ticket {
         Ticket { number: self.tickets.fetch_add(1, Ordering::SeqCst), at }
+    }
+
+    pub(crate) fn retries(&self) -> MutexGuard<'_, Retries> {
+        locked(&self.retries)
     }
 
     /// Records that `version` was the origin's at most `age` before the uptime `at`.

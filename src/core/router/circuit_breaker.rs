@@ -2,7 +2,7 @@
 //!
 //! | observation | conclusion |
 //! | --- | --- |
-//! | a request is silent for less than [`SILENCE_MAX`] | none: the origin may be slow |
+//! | a request is silent for less than [`SILENCE_MAX`](crate::provider::silence::SILENCE_MAX) | none: the origin may be slow |
 //! | it stays silent, or ends with a slow error | its key has failed |
 //! | two keys have failed, and nothing has responded since they fell silent | the origin is down |
 //! | any response, however late | the origin is up |
@@ -10,14 +10,18 @@
 //! Requests do not wait for a key that has failed, or for an origin that is down. A quick error fails its request but is not
 //! recorded here, because the next request can ask again without a wait.
 //!
+//! A key that has failed while its origin responds is *isolated*. That lasts for as long as its own probes fail, so the next job does not
+//! wait for it again. Those probes say nothing about the origin.
+//!
 //! Only this node's own requests count. A silence at another node is a reason to probe; see `request/suspicion.rs`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::{key::Key, provider::Scope, util::ttl_map::TtlMap};
 
-/// A request has failed after this long without a byte.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// An origin is suspected after this long without a byte. The probes that start then fail before a client retries after 25 s.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(4_500);
 /// The minimum time between two suspicions of one origin or key. It bounds the probes that a slow origin gets.
@@ -34,6 +38,10 @@ const FAILURE_TTL: Duration = Duration::from_secs(45);
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const ORIGINS_MAX: usize = 1_024;
 const ISOLATED_MAX: usize = 4_096;
+/// The isolated subjects that are probed, each on one connection. The isolation of further ones expires.
+const WATCHED_MAX: usize = 128;
+/// How long an isolated subject is probed after a request for it has last failed. It spans the time between CI jobs.
+const WATCH_TTL: Duration = Duration::from_secs(3_600);
 const ORIGIN_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 /// What a request to an origin asks about. A listing of one git branch can succeed while that of all references fails.
@@ -45,6 +53,8 @@ pub(crate) struct CircuitBreaker {
     origins: TtlMap<String, Circuit>,
     /// The failures that a response for another key does not end.
     isolated: TtlMap<Subject, ()>,
+    /// Those of them that are probed, and until when.
+    watched: BTreeMap<Subject, Duration>,
     suspected: TtlMap<Key, ()>,
 }
 
@@ -66,6 +76,7 @@ impl Default for CircuitBreaker {
         Self {
             origins: TtlMap::new(ORIGINS_MAX),
             isolated: TtlMap::new(ISOLATED_MAX),
+            watched: BTreeMap::new(),
             suspected: TtlMap::new(ISOLATED_MAX),
         }
     }
@@ -79,6 +90,11 @@ impl CircuitBreaker {
         }
         let Some(circuit) = self.origins.get(&origin.to_owned(), now) else { return false };
         now < circuit.open_until && (circuit.failed.len() == DOWN_KEYS || circuit.failed.contains(&subject.0))
+    }
+
+    pub(crate) fn is_down(&self, now: Duration, origin: &str) -> bool {
+        let circuit = self.origins.get(&origin.to_owned(), now);
+        circuit.is_some_and(|circuit| now < circuit.open_until && circuit.failed.len() == DOWN_KEYS)
     }
 
     /// Returns whether some key of `origin` has failed, and nothing has responded since it fell silent.
@@ -117,6 +133,32 @@ impl CircuitBreaker {
 
     pub(crate) fn end_isolation(&mut self, subject: &Subject) {
         self.isolated.remove(subject);
+    }
+
+    /// Renews the isolation of `subject` after a failed probe, unless a response has ended it meanwhile.
+    pub(crate) fn confirm_isolation(&mut self, now: Duration, subject: &Subject) {
+        if self.isolated.get(subject, now).is_some() {
+            self.isolate(now, subject);
+        }
+    }
+
+    /// Returns whether the caller has to probe `subject`, whose request has just failed, while [`Self::continue_watch`] says so.
+    pub(crate) fn begin_watch(&mut self, now: Duration, subject: &Subject) -> bool {
+        let is_full = self.watched.len() == WATCHED_MAX && !self.watched.contains_key(subject);
+        if is_full || self.isolated.get(subject, now).is_none() {
+            return false;
+        }
+        self.watched.insert(subject.clone(), now + WATCH_TTL).is_none()
+    }
+
+    /// Returns whether `subject` needs another probe. Otherwise its watch has ended.
+    pub(crate) fn continue_watch(&mut self, now: Duration, subject: &Subject) -> bool {
+        let is_wanted = self.watched.get(subject).is_some_and(|until| now < *until);
+        if is_wanted && self.isolated.get(subject, now).is_some() {
+            return true;
+        }
+        self.watched.remove(subject);
+        false
     }
 
     /// Ends the outage of `origin`.
@@ -170,8 +212,8 @@ impl CircuitBreaker {
 
     /// Returns whether a suspicion of `origin` is worth probes, and if so counts it.
     pub(crate) fn admit_suspicion(&mut self, now: Duration, origin: &str) -> bool {
+        let is_down = self.is_down(now, origin);
         let circuit = self.circuit(now, origin);
-        let is_down = now < circuit.open_until && circuit.failed.len() == DOWN_KEYS;
         if is_down || now < circuit.next_suspicion {
             return false;
         }
@@ -200,6 +242,7 @@ impl CircuitBreaker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::provider::silence::SILENCE_MAX;
 
     const NOW: Duration = Duration::from_secs(100);
 
@@ -238,6 +281,35 @@ mod tests {
         assert!(!breaker.has_failed(NOW, "origin", &(subject("a").0, Scope::from_iter(["HEAD"]))));
         breaker.end_isolation(&subject("a"));
         assert_eq!(failed(&breaker, NOW), "b");
+    }
+
+    #[test]
+    fn failed_probes_keep_a_key_isolated_until_its_watch_expires() {
+        let mut breaker = CircuitBreaker::default();
+        assert!(!breaker.begin_watch(NOW, &subject("a")), "it is not isolated");
+        breaker.isolate(NOW, &subject("a"));
+        assert_eq!([(); 2].map(|()| breaker.begin_watch(NOW, &subject("a"))), [true, false]);
+        let mut now = NOW;
+        while breaker.continue_watch(now, &subject("a")) {
+            now += SILENCE_MAX;
+            breaker.confirm_isolation(now, &subject("a"));
+            assert_eq!(failed(&breaker, now), "a");
+        }
+        assert_eq!(now, NOW + WATCH_TTL);
+        assert_eq!(failed(&breaker, now + FAILURE_TTL), "");
+    }
+
+    #[test]
+    fn a_response_ends_a_watch_and_makes_room_for_another() {
+        let mut breaker = CircuitBreaker::default();
+        for number in 0..=WATCHED_MAX {
+            breaker.isolate(NOW, &subject(&number.to_string()));
+            assert_eq!(breaker.begin_watch(NOW, &subject(&number.to_string())), number < WATCHED_MAX);
+        }
+        breaker.end_isolation(&subject("0"));
+        breaker.confirm_isolation(NOW, &subject("0"));
+        assert!(!breaker.continue_watch(NOW, &subject("0")));
+        assert!(breaker.begin_watch(NOW, &subject(&WATCHED_MAX.to_string())));
     }
 
     #[test]

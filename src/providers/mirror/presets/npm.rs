@@ -43,7 +43,8 @@ const PREFER_ABBREVIATED: &str = "application/vnd.npm.install-v1+json; q=1.0, ap
 /// The component `-`.
 const DASH: &str = "%2D";
 const SEARCH: &str = "%2D/v1/search";
-const ENDPOINTS: [&str; 3] = ["%2D/ping", "%2D/npm/v1/keys", SEARCH];
+const PING: &str = "%2D/ping";
+const ENDPOINTS: [&str; 3] = [PING, "%2D/npm/v1/keys", SEARCH];
 const AUDITS: [&str; 3] =
     ["%2D/npm/v1/security/advisories/bulk", "%2D/npm/v1/security/audits", "%2D/npm/v1/security/audits/quick"];
 /// An install waits for its audit, and succeeds without it.
@@ -184,7 +185,13 @@ async fn forward_audit(exchange: &Exchange<'_>) -> Reply {
         cluster.pace(key).await?;
         site.client.http.send(&site.url(exchange.path), audit).await
     };
-    let sent = tokio::time::timeout(AUDIT_TIMEOUT, sent).await.map_err(|_| exchange.failure("the audit timed out"))?;
+    // The audit's own silence is no failure of the origin: that service can hang while the registry works.
+    let ping = site.key(PING).map_err(|error| exchange.failure(error))?;
+    let sent = tokio::select! {
+        biased;
+        sent = tokio::time::timeout(AUDIT_TIMEOUT, sent) => sent.map_err(|_| exchange.failure("the audit timed out"))?,
+        () = cluster.until_relay_fails(&ping) => return Err(exchange.failure(format!("{} does not respond", site.origin()))),
+    };
     let (_, mut response) = sent.map_err(|error| error.at(cluster.node().clone(), (*key).clone()))?;
     let message = format!("{} responded with {}", site.origin(), response.status());
     match response.status().as_u16() {

@@ -18,7 +18,7 @@ use axum::{
 use futures::{StreamExt, future::join_all, stream};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::nodes::{Node, Nodes};
+use super::nodes::{FromAddress, Node, Nodes};
 use crate::{
     harness::Answer,
     packages::{
@@ -314,6 +314,149 @@ async fn a_key_that_hangs_alone_leaves_the_others_current() {
     delay.set("", 4);
     origin.publish("other", "2.0.0", "other");
     assert!(get(&cluster.nodes[1], "/npm/other").await.text().contains("2.0.0"));
+}
+
+/// Reads each of `paths` in turn. Returns the seconds by which the paused clock has advanced, and the paths that were stale.
+async fn read_in_turn<'a>(node: &Node, paths: &[&'a str]) -> (u64, Vec<&'a str>) {
+    let began = Instant::now();
+    let mut stale = Vec::new();
+    for path in paths {
+        let found = get(node, path).await;
+        assert!(matches!(found.status.as_u16(), 200 | 404), "{found:?}");
+        if found.header("x-datad-validation") == "unavailable" {
+            stale.push(*path);
+        }
+    }
+    (began.elapsed().as_secs(), stale)
+}
+
+/// Runs jobs that read `paths`, `pause` seconds apart. Those with `hung` in their name hang, and the others take 2 s.
+async fn assert_only_the_first_job_waits(nodes: usize, paths: &[&str], pause: u64) {
+    let origin = Registry::start().await;
+    let (hang, delay) = (Delay::default(), Delay::default());
+    let cluster = Nodes::start(nodes, &delay.of(&hang.of(&origin.router)), "npm=URL max-age=1s").await;
+    for path in paths.iter().filter(|path| !path.contains("absent")) {
+        origin.publish(&path["/npm/".len()..], "1.0.0", "one");
+    }
+    read_in_turn(&cluster.nodes[0], paths).await;
+    cluster.until_stored().await;
+    hang.set("hung", HANG);
+    delay.set("", 2);
+    let hung = Vec::from_iter(paths.iter().copied().filter(|path| path.contains("hung")));
+    let working = 2 * (paths.len() - hung.len()) as u64;
+    let (waited, stale) = read_in_turn(&cluster.nodes[0], paths).await;
+    assert!(waited >= 20 * hung.len() as u64 && stale == hung, "{waited} {stale:?}");
+    sleep(seconds(pause)).await;
+    let (waited, stale) = read_in_turn(cluster.nodes.last().unwrap(), paths).await;
+    assert!(waited <= working + hung.len() as u64 && stale == hung, "{waited} {stale:?}");
+    // The probes that hang now never get an answer.
+    hang.set("hung", 0);
+    sleep(seconds(30)).await;
+    assert_eq!(read_in_turn(&cluster.nodes[0], paths).await.1, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_has_hung_alone_costs_the_next_job_no_wait() {
+    assert_only_the_first_job_waits(1, &["/npm/a", "/npm/hung"], 60).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "it takes much CPU time; tests/long runs it"]
+async fn half_of_12_indexes_that_hang_cost_only_the_first_job_a_wait() {
+    let names = (0..6).flat_map(|number| [format!("/npm/a{number}"), format!("/npm/hung{number}")]);
+    let names = Vec::from_iter(names);
+    for nodes in [1, 3] {
+        assert_only_the_first_job_waits(nodes, &Vec::from_iter(names.iter().map(String::as_str)), 300).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "it takes much CPU time; tests/long runs it"]
+async fn an_absence_that_has_hung_alone_costs_the_next_job_no_wait() {
+    assert_only_the_first_job_waits(1, &["/npm/a", "/npm/absent-hung"], 300).await;
+}
+
+const AUDIT: &str = "/npm/-/npm/v1/security/advisories/bulk";
+
+/// Returns the status of an audit, and the seconds by which the paused clock has advanced.
+async fn audit(node: &Node) -> (u16, u64) {
+    let began = Instant::now();
+    (request(node, "POST", AUDIT, &[]).await.status.as_u16(), began.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_audit_does_not_wait_while_its_origin_is_down() {
+    let (origin, delay, cluster) = expired(1, "npm=URL max-age=5s").await;
+    let node = &cluster.nodes[0];
+    origin.put(&AUDIT["/npm".len()..], "{}");
+    // An install from a lock file sends nothing else to the origin.
+    delay.set("", HANG);
+    assert_eq!(audit(node).await, (502, 20));
+    sleep(seconds(5)).await;
+    assert_eq!(audit(node).await, (502, 0));
+    delay.set("", 0);
+    assert_eq!(audit(node).await, (200, 0));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "it takes much CPU time; tests/long runs it"]
+async fn audits_that_hang_or_are_slow_are_no_outage() {
+    let (origin, delay, cluster) = expired(3, "npm=URL max-age=5s").await;
+    origin.put(&AUDIT["/npm".len()..], "{}");
+    for (time, expected) in [(HANG, (502, 20)), (HANG, (502, 20)), (19, (200, 19))] {
+        delay.set("/security/", time);
+        assert_eq!(audit(&cluster.nodes[0]).await, expected);
+    }
+    delay.set("", 8);
+    assert_eq!(audit(&cluster.nodes[1]).await, (200, 8));
+    assert!(!is_stale(&get(&cluster.nodes[0], "/npm/demo").await));
+}
+
+/// Requests a path as the client with this address, which gives up after 15 s as pip does.
+async fn attempt(node: &Node, address: [u8; 4], headers: &[(&str, &str)]) -> Option<Answer> {
+    let client = FromAddress(node, address);
+    timeout(seconds(15), request(client, "GET", "/npm/demo", headers)).await.ok()
+}
+
+async fn assert_a_retry_joins_its_check(nodes: usize, mirror: &str) {
+    let (origin, delay, cluster) = expired(nodes, mirror).await;
+    let node = cluster.nodes.last().unwrap();
+    sleep(seconds(if mirror.contains("max-age") { 0 } else { 60 })).await;
+    origin.publish("demo", "2.0.0", "two");
+    delay.set("", 16);
+    assert!(attempt(node, [192, 0, 2, 1], &[]).await.is_none());
+    let found = attempt(node, [192, 0, 2, 1], &[]).await.expect("the retry has an answer");
+    assert!(found.text().contains("2.0.0") && !is_stale(&found), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_joins_the_check_of_its_first_attempt() {
+    assert_a_retry_joins_its_check(1, "npm=URL max-age=0s").await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "it takes much CPU time; tests/long runs it"]
+async fn a_retry_joins_its_check_at_another_holder_whatever_the_lifetime() {
+    for mirror in ["npm=URL max-age=0s", "npm=URL max-age=5s", "npm=URL"] {
+        assert_a_retry_joins_its_check(3, mirror).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "it takes much CPU time; tests/long runs it"]
+async fn another_client_or_a_reload_is_no_retry() {
+    for (address, headers) in [([192, 0, 2, 2], &[][..]), ([192, 0, 2, 1], RELOAD)] {
+        let (origin, delay, cluster) = expired(1, "npm=URL max-age=5s").await;
+        let node = &cluster.nodes[0];
+        delay.set("", 16);
+        let publish = async {
+            sleep(seconds(5)).await;
+            origin.publish("demo", "2.0.0", "two");
+            delay.set("", 3);
+        };
+        assert!(tokio::join!(attempt(node, [192, 0, 2, 1], &[]), publish).0.is_none());
+        assert!(attempt(node, address, headers).await.unwrap().text().contains("2.0.0"), "{address:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

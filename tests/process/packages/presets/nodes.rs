@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use axum::Router;
+use axum::{Router, extract::ConnectInfo};
 use bytes::Bytes;
 use datad_gossip::{
     Client,
@@ -112,6 +112,17 @@ impl Entry for &Node {
         request.headers_mut().entry("host").or_insert("localhost".parse().unwrap());
         let (head, content) = self.gateway.clone().oneshot(request).await.unwrap().into_parts();
         Answer { status: head.status, headers: head.headers, body: content.collect().await.unwrap().to_bytes() }
+    }
+}
+
+/// A node, as a client with this IPv4 address reaches it.
+#[derive(Clone, Copy)]
+pub(super) struct FromAddress<'a>(pub(super) &'a Node, pub(super) [u8; 4]);
+
+impl Entry for FromAddress<'_> {
+    async fn send(self, mut request: Request<Full<Bytes>>) -> Answer {
+        request.extensions_mut().insert(ConnectInfo(SocketAddr::from((self.1, 40_000))));
+        self.0.send(request).await
     }
 }
 
