@@ -5,6 +5,7 @@
 //! - Each source has caches for files and indexes. These are [`SharedCache`]s, which together get 15 % of the memory.
 //!   A busy one may use what idle ones leave, and the largest shrink first (max-min fairness).
 //! - The caches that a node has only once are [`scaled`], and add up to 12 %.
+//! - Large indexes are parsed under a [`Reservation`]. All together get 6 %, which a single one may exceed.
 
 use std::{
     fmt,
@@ -19,6 +20,7 @@ use quick_cache::{
     DefaultHashBuilder, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::world::resources::memory_bytes;
 
@@ -30,13 +32,31 @@ const STEPS: u64 = 16;
 /// No cache shrinks below this, or a shard could hold no entry.
 const CAPACITY_MIN: u64 = 2 << 20;
 const ENTRIES_ESTIMATE: usize = 8_192;
+/// The sum of all reservations with ample memory. It keeps a few cores busy with the largest common indexes.
+const RESERVED_BYTES: usize = 256 << 20;
 
 static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| memory_bytes().unwrap_or(AMPLE_BYTES));
 static BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(*MEMORY_BYTES / 100 * SHARED_PERCENT));
+/// Has a permit for each byte.
+static RESERVED: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(scaled(RESERVED_BYTES)));
 
 /// Returns the size for a cache or buffer that has `bytes` on a machine with ample memory.
 pub(crate) fn scaled(bytes: usize) -> usize {
     (bytes as u64 * AMPLE_BYTES.min(*MEMORY_BYTES) / AMPLE_BYTES) as usize
+}
+
+/// Returns the memory of the control group or the machine.
+pub(crate) fn total_bytes() -> usize {
+    usize::try_from(*MEMORY_BYTES).unwrap_or(usize::MAX)
+}
+
+/// The right to use memory for a moment. Dropping it gives that back.
+pub(crate) type Reservation = SemaphorePermit<'static>;
+
+/// Waits until `bytes` are free, in the order of arrival. A caller that needs more than there is runs alone. Cancel safe.
+pub(crate) async fn reserve(bytes: usize) -> Reservation {
+    let permits = u32::try_from(bytes.min(scaled(RESERVED_BYTES))).expect("the budget is below 4 GiB");
+    RESERVED.acquire_many(permits).await.expect("the semaphore is never closed")
 }
 
 /// A cache as the budget sees it.

@@ -174,6 +174,11 @@ impl Files {
         })
     }
 
+    /// Returns the data directory, for the temporary files of a mirror.
+    pub(crate) fn key_store(&self) -> Arc<KeyStore> {
+        self.cache.store.clone()
+    }
+
     /// Returns whether each key is one object of a bucket.
     pub(crate) fn has_bucket_objects(&self) -> bool {
         matches!(self.source, Source::Store(_)) && self.key_depth.is_none()

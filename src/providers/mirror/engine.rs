@@ -340,9 +340,8 @@ impl Engine {
         // Servers label `.tar.gz` files and layers as encoded, although their digests cover the compressed bytes.
         let is_archive =
             matches!(self.kind, MirrorKind::Files | MirrorKind::Oci | MirrorKind::Cargo) || path.ends_with("gz");
-        fetched
-            .checking(&self.site, key)
-            .decoded(!is_archive && !path.contains("gz/") && !path.contains("/by-hash/"), self.preset.format(path))
+        let may_decode = !is_archive && !path.contains("gz/") && !path.contains("/by-hash/");
+        fetched.checking(&self.site, key).decoded(may_decode, self.preset.format(path), &self.site.spooler)
     }
 
     /// Requests `key`, and prepares the response for storage.

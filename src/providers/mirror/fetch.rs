@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use headers::{ContentLength, HeaderMapExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use tokio::sync::Semaphore;
 use url::Url;
 
 use super::{
     document::Link,
     exchange::select,
-    format::Format,
+    format::{self, Format},
     gzip,
     rewrite::{Parser, Rewriting, invalid},
     site::Site,
+    spool::Spooler,
 };
 use crate::{
     key::Key,
@@ -112,7 +113,7 @@ impl Fetch<'_> {
         }
         let (mut fetched, is_other) = self.find(index).await?;
         if fetched.response.status().is_success() {
-            fetched.rewrite(index, self.site.rewrites.clone());
+            fetched.rewrite(index, self.site.spooler.clone());
             // Only a page that parses shows the layout, because some servers answer every path.
             if index.other_url.is_some() {
                 let layout = self.site.has_other_layout.clone();
@@ -253,30 +254,48 @@ impl Fetched {
         kept.filter_map(|(name, value)| Some((name.parse().ok()?, header_value(value).ok()?))).collect()
     }
 
-    /// Makes the download fail unless it has this format. One that is verified or rewritten needs no further check.
-    pub(super) fn expecting(mut self, format: Format) -> Self {
-        if !matches!(format, Format::Any) && !self.response.headers().contains_key(header::CONTENT_ENCODING) {
+    /// Makes the download fail unless it has this format.
+    fn expecting(self, format: Format, spooler: &Spooler) -> Self {
+        match format {
+            Format::Any => self,
+            Format::NotHtml => self.expecting_no_html(),
+            Format::Text(_) => {
+                let spooler = spooler.clone();
+                self.checked_by(move |url, download| format.verify_whole(url, download, &spooler))
+            }
+        }
+    }
+
+    /// Makes the download fail if it is an HTML page.
+    pub(super) fn expecting_no_html(self) -> Self {
+        self.checked_by(format::refuse_html)
+    }
+
+    /// Installs a check of the plain content. A download that is verified or rewritten needs no further one.
+    fn checked_by(
+        mut self,
+        check: impl Fn(Url, ByteStream<'static>) -> ByteStream<'static> + Send + Sync + 'static,
+    ) -> Self {
+        if !self.response.headers().contains_key(header::CONTENT_ENCODING) {
             let url = self.url.clone();
-            self.response
-                .extensions_mut()
-                .get_or_insert(Filter(Arc::new(move |bytes| format.verify(url.clone(), bytes))));
+            self.response.extensions_mut().get_or_insert(Filter(Arc::new(move |bytes| check(url.clone(), bytes))));
         }
         self
     }
 
     /// Checks the format, and with `may_decode` first removes a gzip encoding, which digests do not cover.
-    pub(super) fn decoded(mut self, may_decode: bool, format: Format) -> Self {
+    pub(super) fn decoded(mut self, may_decode: bool, format: Format, spooler: &Spooler) -> Self {
         let is_whole = self.response.status() == StatusCode::OK;
         let headers = self.response.headers_mut();
         let is_gzip =
             headers.get(header::CONTENT_ENCODING).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));
         if !(may_decode && is_whole && is_gzip) {
-            return self.expecting(format);
+            return self.expecting(format, spooler);
         }
         for name in [header::CONTENT_ENCODING, header::CONTENT_LENGTH, header::ACCEPT_RANGES] {
             headers.remove(name);
         }
-        self = self.expecting(format);
+        self = self.expecting(format, spooler);
         self.wrap_filter(|Filter(check), download| check(gzip::decode(download)));
         self
     }
@@ -313,8 +332,9 @@ impl Fetched {
     }
 
     /// Makes the headers and the body those of the stored form of a document.
-    fn rewrite(&mut self, index: &Index, permits: Arc<Semaphore>) {
+    fn rewrite(&mut self, index: &Index, spooler: Spooler) {
         let headers = self.response.headers_mut();
+        let announced = headers.typed_get().map_or(0, |ContentLength(length)| length);
         let mut take =
             |name| headers.remove(name).and_then(|value: HeaderValue| value.to_str().map(str::to_owned).ok());
         let is_gzip = take(header::CONTENT_ENCODING).is_some_and(|encoding| encoding.eq_ignore_ascii_case("gzip"));
@@ -332,7 +352,8 @@ impl Fetched {
             url: self.url.clone(),
             parser: index.parser,
             is_gzip,
-            permits,
+            announced_bytes: usize::try_from(announced).unwrap_or(usize::MAX),
+            spooler,
         };
         self.response.extensions_mut().insert(Filter(Arc::new(move |bytes| job.clone().apply(bytes))));
     }

@@ -5,7 +5,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use url::Url;
 
-use super::rewrite::{compute, invalid, json};
+use super::{
+    rewrite::{invalid, json},
+    spool::{Spooler, unprocessed},
+};
 use crate::{
     provider::UpdateError,
     providers::{origin::error::host, parts::ByteStream},
@@ -37,23 +40,21 @@ impl Format {
         }
     }
 
-    /// Withholds a download until enough of it has passed the check. Meanwhile it yields empty chunks, as a sign of progress.
-    pub(super) fn verify(self, url: Url, download: ByteStream<'static>) -> ByteStream<'static> {
-        let needed = if matches!(self, Self::Text(_)) { TEXT_BYTES_MAX } else { SNIFF_BYTES };
-        let once = |bytes: Bytes| stream::iter([Ok(bytes)]);
-        let parts = stream::try_unfold(Some((url, download.fuse(), Vec::new())), move |state| async move {
-            let Some((url, mut download, mut start)) = state else { return Ok::<_, UpdateError>(None) };
-            if start.len() <= needed
-                && let Some(chunk) = download.try_next().await?
-            {
-                start.extend_from_slice(&chunk);
-                return Ok(Some((once(Bytes::new()).boxed(), Some((url, download, start)))));
-            }
-            let task = compute(start.len().min(needed), move || self.check(&url, &start).map(|()| start));
-            let start = task.await.map_err(|error| UpdateError::Failed(error.to_string()))??;
-            Ok(Some((once(start.into()).chain(download).boxed(), None)))
-        });
-        parts.try_flatten().boxed()
+    /// Withholds a download until all of it has passed the check. Meanwhile it yields empty chunks, as a sign of progress.
+    pub(super) fn verify_whole(
+        self,
+        url: Url,
+        download: ByteStream<'static>,
+        spooler: &Spooler,
+    ) -> ByteStream<'static> {
+        let parser = spooler.clone();
+        spooler.process(url.clone(), download, TEXT_BYTES_MAX, move |spool| {
+            Box::pin(async move {
+                let check = parser.parse(spool.clone(), 1, move |bytes| self.check(&url, &bytes));
+                let (checked, _) = check.await.map_err(unprocessed)?;
+                checked.map(|()| spool.into_chunks().map_err(unprocessed).boxed())
+            })
+        })
     }
 
     pub(super) fn check(self, url: &Url, bytes: &[u8]) -> Result<(), UpdateError> {
@@ -62,14 +63,28 @@ impl Format {
                 Err(UpdateError::Unavailable(format!("{} returned an HTML page instead of the file", host(url))))
             }
             Self::Any | Self::NotHtml => Ok(()),
-            Self::Text(_) if bytes.len() > TEXT_BYTES_MAX => {
-                Err(invalid(url, format!("it exceeds the limit of {} MiB", TEXT_BYTES_MAX >> 20)))
-            }
             Self::Text(check) => {
                 check(String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}')).map_err(|why| invalid(url, why))
             }
         }
     }
+}
+
+/// Withholds a download until its start shows that it is no HTML page. Meanwhile it yields empty chunks, as a sign of progress.
+pub(super) fn refuse_html(url: Url, download: ByteStream<'static>) -> ByteStream<'static> {
+    let once = |bytes: Bytes| stream::iter([Ok(bytes)]);
+    let parts = stream::try_unfold(Some((url, download.fuse(), Vec::new())), move |state| async move {
+        let Some((url, mut download, mut start)) = state else { return Ok::<_, UpdateError>(None) };
+        if start.len() <= SNIFF_BYTES
+            && let Some(chunk) = download.try_next().await?
+        {
+            start.extend_from_slice(&chunk);
+            return Ok(Some((once(Bytes::new()).boxed(), Some((url, download, start)))));
+        }
+        Format::NotHtml.check(&url, &start)?;
+        Ok(Some((once(start.into()).chain(download).boxed(), None)))
+    });
+    parts.try_flatten().boxed()
 }
 
 /// Checks that `text` is a JSON object with this field.

@@ -26,6 +26,7 @@
 //! | `moves` | packages that the origin redirects to another name |
 //! | `gzip` | content encoding |
 //! | `document`, `rewrite`, `html`, `repodata` | metadata with rewritten links |
+//! | `spool` | large metadata on the disk, and the memory for parsing it |
 //! | `format`, `corruption` | downloads without a digest, and those that failed theirs |
 //! | `sharing`, `shared_origin` | content that is stored once by its digest: serving it, and fetching it |
 //! | `outage` | the rule for a failing origin, and the fallbacks |
@@ -75,6 +76,7 @@ mod rules;
 mod shared_origin;
 mod sharing;
 mod site;
+mod spool;
 mod stale;
 mod store;
 mod tiers;

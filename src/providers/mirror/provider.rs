@@ -98,6 +98,7 @@ impl Mirror {
         // The engine applies the allow list, by package.
         let storage = FilesConfig { allow: AllowList::everything(), key_depth: None, ..config.files };
         let files = Files::through(storage, engine.site.client.http.clone(), engine.clone(), disk)?;
+        engine.site.spooler.attach(files.key_store());
         Ok(Self { mount: Mount(Arc::new(frontend)), engine, files, min_age: config.min_age })
     }
 

@@ -14,7 +14,7 @@ use url::Url;
 use super::{
     document::{Document, Editor},
     history::{HashedIndex, PartPaths},
-    rewrite::{json, json_error, read_all},
+    rewrite::{check_size, json, json_error, read_all},
 };
 
 /// The fields of `info` that name a folder, and the names of their links.
@@ -65,6 +65,9 @@ pub(super) fn compressed(bytes: Vec<u8>, url: &Url) -> Result<Document, String> 
     if needs_no_change(decoder(&bytes)?.take(JSON_BYTES_MAX as u64)).unwrap_or(false) {
         return Ok(Document::new(bytes, &[(PACKAGES, String::new())]));
     }
+    // An oversized index is refused before it is in memory.
+    let size = io::copy(&mut decoder(&bytes)?.take(JSON_BYTES_MAX as u64 + 1), &mut io::sink());
+    check_size(size.map_err(|error| format!("cannot decompress it: {error}"))? as usize, JSON_BYTES_MAX)?;
     let mut document = plain(read_all(decoder(&bytes)?, JSON_BYTES_MAX)?, url)?;
     document.body = compress(&document.body)?;
     Ok(document)

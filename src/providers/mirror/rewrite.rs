@@ -1,17 +1,19 @@
 //! Turns a download into the stored form of a document, on the blocking pool.
 
-use std::{io::Read, sync::Arc};
+use std::io::Read;
 
-use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
-use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::Semaphore;
+use futures::{FutureExt, StreamExt, stream};
 use url::Url;
 
-use super::document::{BYTES_MAX, Document, Editor};
+use super::{
+    document::{BYTES_MAX, Document, Editor},
+    gzip,
+    spool::{PARSE_FACTOR, Spool, Spooler, unprocessed},
+};
 use crate::{
     provider::UpdateError,
     providers::{origin::error::host, parts::ByteStream},
+    util::memory,
 };
 
 /// Edits a document, given its path below the mirror and its final URL at the origin.
@@ -25,15 +27,22 @@ pub(super) enum Parser {
     Binary {
         parse: fn(Vec<u8>, &Url) -> Result<Document, String>,
         bytes_max: usize,
+        is_compressed: bool,
     },
 }
 
 impl Parser {
     fn bytes_max(self) -> usize {
         match self {
-            Self::Text(_) => BYTES_MAX,
+            // Parsing a larger one would end the process.
+            Self::Text(_) => BYTES_MAX.min(memory::total_bytes() / PARSE_FACTOR),
             Self::Binary { bytes_max, .. } => bytes_max,
         }
+    }
+
+    /// Returns by how much the input is expected to grow when it is unpacked.
+    fn expansion(self) -> usize {
+        if matches!(self, Self::Binary { is_compressed: true, .. }) { 10 } else { 1 }
     }
 }
 
@@ -45,41 +54,36 @@ pub(super) struct Rewriting {
     pub(super) url: Url,
     pub(super) parser: Parser,
     pub(super) is_gzip: bool,
-    pub(super) permits: Arc<Semaphore>,
+    /// The origin's `Content-Length`, or zero.
+    pub(super) announced_bytes: usize,
+    pub(super) spooler: Spooler,
 }
 
 impl Rewriting {
-    /// Yields an empty chunk for each one that it buffers, as a sign of progress, and then the stored form.
+    /// Yields empty chunks as a sign of progress, and then the stored form.
     pub(super) fn apply(self, download: ByteStream<'static>) -> ByteStream<'static> {
-        let batches = stream::try_unfold(Some((self, download, Vec::new())), |state| async move {
-            let Some((job, mut download, mut bytes)) = state else { return Ok::<_, UpdateError>(None) };
-            if bytes.len() <= job.parser.bytes_max()
-                && let Some(chunk) = download.try_next().await?
-            {
-                bytes.extend_from_slice(&chunk);
-                return Ok(Some((vec![Bytes::new()], Some((job, download, bytes)))));
-            }
-            Ok(Some((job.run(bytes).await?.into_chunks().collect(), None)))
-        });
-        batches.map_ok(|chunks| stream::iter(chunks).map(Ok)).try_flatten().boxed()
-    }
-
-    async fn run(self, bytes: Vec<u8>) -> Result<Document, UpdateError> {
-        let permit = self.permits.clone().acquire_owned().await;
-        let is_compressed = self.is_gzip || matches!(self.parser, Parser::Binary { .. });
-        let task = compute(if is_compressed { usize::MAX } else { bytes.len() }, move || {
-            let _permit = permit;
-            self.parse(bytes).map_err(|reason| invalid(&self.url, reason))
-        });
-        task.await.map_err(|error| UpdateError::Failed(error.to_string()))?
-    }
-
-    fn parse(&self, mut bytes: Vec<u8>) -> Result<Document, String> {
-        let limit = self.parser.bytes_max();
-        check_size(&bytes, limit)?;
-        if self.is_gzip {
-            bytes = read_all(MultiGzDecoder::new(bytes.as_slice()), limit)?;
+        let bytes_max = self.parser.bytes_max();
+        if let Err(reason) = check_size(self.announced_bytes, bytes_max) {
+            return stream::iter([Err(invalid(&self.url, reason))]).boxed();
         }
+        let download = if self.is_gzip { gzip::decode(download) } else { download };
+        self.spooler.clone().process(self.url.clone(), download, bytes_max, |spool| self.run(spool).boxed())
+    }
+
+    async fn run(self, spool: Spool) -> Result<ByteStream<'static>, UpdateError> {
+        let spooler = self.spooler.clone();
+        let expansion = self.parser.expansion();
+        let parse = move |bytes| self.parse(bytes).map_err(|reason| invalid(&self.url, reason));
+        let (document, reservation) = spooler.parse(spool, expansion, parse).await.map_err(unprocessed)?;
+        // The document is in memory until its last chunk has been stored.
+        let chunks = stream::iter(document?.into_chunks()).map(move |chunk| {
+            let _held = &reservation;
+            Ok(chunk)
+        });
+        Ok(chunks.boxed())
+    }
+
+    fn parse(&self, bytes: Vec<u8>) -> Result<Document, String> {
         match self.parser {
             Parser::Binary { parse, .. } => parse(bytes, &self.requested),
             Parser::Text(rewrite) => {
@@ -105,11 +109,11 @@ pub(super) async fn compute<T: Send + 'static>(
 pub(super) fn read_all(decoder: impl Read, limit: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     decoder.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(|error| format!("cannot decompress it: {error}"))?;
-    check_size(&bytes, limit).map(|()| bytes)
+    check_size(bytes.len(), limit).map(|()| bytes)
 }
 
-fn check_size(bytes: &[u8], limit: usize) -> Result<(), String> {
-    if bytes.len() > limit { Err(format!("it exceeds the limit of {} MiB", limit >> 20)) } else { Ok(()) }
+pub(super) fn check_size(bytes: usize, limit: usize) -> Result<(), String> {
+    if bytes > limit { Err(format!("it exceeds the limit of {} MiB", limit >> 20)) } else { Ok(()) }
 }
 
 /// Reports broken metadata.

@@ -10,7 +10,7 @@ use http::{HeaderMap, Method, Request, StatusCode};
 use percent_encoding::utf8_percent_encode;
 use quick_cache::sync::Cache;
 use sha2::{Digest, Sha256};
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 use url::Url;
 
 use super::{
@@ -21,6 +21,7 @@ use super::{
     history::Substitute,
     resource::Resource,
     rules::{CacheRule, Lifetime},
+    spool::Spooler,
 };
 use crate::{
     fs::Durable,
@@ -34,8 +35,6 @@ use crate::{
 
 /// Stands in a key for a query that does not fit, such as a long cursor. Such a request is passed through.
 pub(super) const TOO_LONG: &str = "!long";
-/// Bounds the CPU time and the memory that rewriting takes.
-const REWRITES_MAX: usize = 2;
 const CACHE_ENTRIES: usize = 1_024;
 /// Each has the size of an index.
 const SUBSTITUTES_MAX: usize = 32;
@@ -51,7 +50,7 @@ pub(super) struct Site {
     pub(super) is_tier: Mutex<Option<bool>>,
     pub(super) public_url: Option<Url>,
     pub(super) cluster: ArcSwapOption<Arc<dyn Cluster>>,
-    pub(super) rewrites: Arc<Semaphore>,
+    pub(super) spooler: Spooler,
     /// Identifies the origin's URL in stored answers and removals.
     pub(super) fingerprint: String,
     /// Which of an index's two possible URLs the origin has turned out to serve.
@@ -87,7 +86,7 @@ impl Site {
             is_tier: Mutex::default(),
             public_url: config.public_url.clone(),
             cluster: ArcSwapOption::empty(),
-            rewrites: Semaphore::new(REWRITES_MAX).into(),
+            spooler: Spooler::default(),
         }
     }
 

@@ -8,6 +8,7 @@ mod conda;
 mod control;
 mod denials;
 mod digests;
+mod large_indexes;
 mod lock_files;
 
 mod hub;

@@ -1,35 +1,39 @@
 //! Parses and filters indexes on the blocking pool, once for each version.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
-use bytes::Bytes;
+use futures::TryStreamExt;
 use http::{HeaderValue, header, response::Parts};
 use http_body_util::BodyExt;
 use quick_cache::Weighter;
 
 use crate::{
     key::Key,
-    provider::{MountError, expiry::Lifetime, header_names::DOCUMENT},
+    provider::{Body, MountError, expiry::Lifetime, header_names::DOCUMENT},
     providers::mirror::{
         document::{Editor, Stored},
         exchange::Exchange,
         releases::{IndexFormat, Refused, Release},
-        rewrite::compute,
         site::short_hash,
+        spool::Spool,
     },
-    util::memory::SharedCache,
+    util::memory::{Reservation, SharedCache},
 };
 
 /// The size of each of the two caches.
 const CACHE_BYTES: u64 = 64 << 20;
 const ENTRY_BYTES: usize = 128;
+/// A larger filtered index goes to a file, because its clients would keep it in memory after its eviction.
+const IN_MEMORY_BYTES_MAX: usize = 8 << 20;
 
 /// The key of an index, and the tag of its content.
 type Version = (Key, HeaderValue);
+/// A version, the mirror's URL, and the file that is derived from the index, if that is wanted.
+type Rendering = (Version, String, Option<String>);
 
 pub(super) struct Listings {
     parsed: SharedCache<Version, Arc<[Release]>, ByBytes>,
-    filtered: SharedCache<(Version, String), Bytes, ByBytes>,
+    filtered: SharedCache<Rendering, Option<Spool>, ByBytes>,
 }
 
 #[derive(Clone)]
@@ -44,9 +48,9 @@ impl Weighter<Version, Arc<[Release]>> for ByBytes {
     }
 }
 
-impl Weighter<(Version, String), Bytes> for ByBytes {
-    fn weight(&self, (_, url): &(Version, String), content: &Bytes) -> u64 {
-        (ENTRY_BYTES + url.len() + content.len()) as u64
+impl Weighter<Rendering, Option<Spool>> for ByBytes {
+    fn weight(&self, (_, url, file): &Rendering, content: &Option<Spool>) -> u64 {
+        (ENTRY_BYTES + url.len() + file.as_ref().map_or(0, String::len) + content.as_ref().map_or(0, Spool::len)) as u64
     }
 }
 
@@ -57,8 +61,8 @@ pub(super) struct Index<'a> {
     package: String,
     format: &'static dyn IndexFormat,
     pub(super) head: Parts,
-    body: Option<crate::provider::Body>,
-    text: Bytes,
+    body: Option<Body>,
+    text: Spool,
 }
 
 impl<'a> Index<'a> {
@@ -70,7 +74,7 @@ impl<'a> Index<'a> {
         lifetime: Lifetime,
     ) -> Result<Self, MountError> {
         let (head, body) = Box::pin(exchange.whole(&key, lifetime)).await?.into_parts();
-        Ok(Self { exchange, key, package: package.to_owned(), format, head, body: Some(body), text: Bytes::new() })
+        Ok(Self { exchange, key, package: package.to_owned(), format, head, body: Some(body), text: Spool::default() })
     }
 
     /// Gives it an `ETag` that depends on the `refused` releases.
@@ -88,27 +92,33 @@ impl<'a> Index<'a> {
     async fn run<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&str, &str) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, MountError> {
+    ) -> Result<(T, Option<Reservation>), MountError> {
         let exchange = self.exchange;
-        if let Some(mut body) = self.body.take() {
+        if let Some(body) = self.body.take() {
             let is_document = self.head.headers.contains_key(DOCUMENT);
-            let read = async {
-                if is_document {
-                    (_, body) = Stored::open(body).await?.render(exchange.mirror_url().unwrap_or_default()).await?;
-                }
-                body.collect().await.map_err(std::io::Error::other)
-            };
-            self.text = read.await.map_err(|error| exchange.failure(error))?.to_bytes();
+            self.text = spool(exchange, body, is_document).await.map_err(|error| exchange.failure(error))?;
         }
-        let permit = exchange.site.rewrites.clone().acquire_owned().await;
-        let text = self.text.clone();
         let package = self.package.clone();
-        let task = compute(text.len(), move || {
-            let _permit = permit;
-            work(&String::from_utf8_lossy(&text), &package)
-        });
-        task.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| exchange.failure(reason))
+        let task = exchange
+            .site
+            .spooler
+            .parse(self.text.clone(), 1, move |text| work(&String::from_utf8_lossy(&text), &package));
+        let (result, reservation) = task.await.map_err(|error| exchange.failure(error))?;
+        Ok((result.map_err(|reason| exchange.failure(reason))?, reservation))
     }
+}
+
+/// Reads the text of an index, which may then have to wait for its turn.
+async fn spool(exchange: &Exchange<'_>, mut body: Body, is_document: bool) -> io::Result<Spool> {
+    if is_document {
+        (_, body) = Stored::open(body).await?.render(exchange.mirror_url().unwrap_or_default()).await?;
+    }
+    let mut chunks = body.into_data_stream();
+    let mut writer = exchange.site.spooler.writer();
+    while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
+        writer.write(&chunk).await;
+    }
+    Ok(writer.finish())
 }
 
 impl Listings {
@@ -119,26 +129,52 @@ impl Listings {
     pub(super) async fn releases(&self, index: &mut Index<'_>) -> Result<Arc<[Release]>, MountError> {
         let version = index.version();
         let format = index.format;
-        let parse = index.run(move |text, package| format.list(text, package).map(Arc::from));
+        let parse = async {
+            let (releases, _) = index.run(move |text, package| format.list(text, package)).await?;
+            Ok(Arc::from(releases))
+        };
         if let Some(version) = version { self.parsed.get_or_insert_async(&version, parse).await } else { parse.await }
     }
 
-    /// Returns the index without the `refused` releases. It must have their [tag](Index::retag).
-    pub(super) async fn filtered(&self, index: &mut Index<'_>, refused: Refused) -> Result<Bytes, MountError> {
-        let version = index.version();
+    /// Returns the index without the `refused` releases, or else the file that is `derived` from that, if it exists.
+    /// The index must have their [tag](Index::retag).
+    pub(super) async fn filtered(
+        &self,
+        index: &mut Index<'_>,
+        refused: Refused,
+        derived: Option<&str>,
+    ) -> Result<Option<Spool>, MountError> {
         let url = index.exchange.mirror_url()?;
-        let format = index.format;
-        let filter = index.run(move |text, package| {
-            let mut editor = Editor::new(text);
-            if !refused.is_empty() {
-                format.filter(&mut editor, package, &refused)?;
-            }
-            Ok(Bytes::from(editor.finish().body))
-        });
-        if let Some(version) = version {
-            self.filtered.get_or_insert_async(&(version, url), filter).await
+        let derived = derived.map(str::to_owned);
+        let rendering = index.version().map(|version| (version, url, derived.clone()));
+        let filter = filter(index, refused, derived);
+        if let Some(rendering) = rendering {
+            self.filtered.get_or_insert_async(&rendering, filter).await
         } else {
             filter.await
         }
     }
+}
+
+async fn filter(index: &mut Index<'_>, refused: Refused, derived: Option<String>) -> Result<Option<Spool>, MountError> {
+    let format = index.format;
+    let task = index.run(move |text, package| {
+        let mut editor = Editor::new(text);
+        if !refused.is_empty() {
+            format.filter(&mut editor, package, &refused)?;
+        }
+        let content = editor.finish().body;
+        Ok(match derived {
+            Some(file) => format.derive(&content, &file).map(String::into_bytes),
+            None => Some(content),
+        })
+    });
+    let (content, _reservation) = Box::pin(task).await?;
+    let Some(content) = content else { return Ok(None) };
+    if content.len() <= IN_MEMORY_BYTES_MAX {
+        return Ok(Some(Spool::in_memory(content)));
+    }
+    let mut writer = index.exchange.site.spooler.writer();
+    Box::pin(writer.write(&content)).await;
+    Ok(Some(writer.finish()))
 }

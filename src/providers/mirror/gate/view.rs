@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{MountError, empty, expiry::Lifetime, full, header_names::DOCUMENT},
+    provider::{MountError, empty, expiry::Lifetime, header_names::DOCUMENT},
     providers::mirror::{
         exchange::{Exchange, Reply},
         gzip::RenderedFor,
@@ -92,12 +92,14 @@ impl<'a> Viewer<'a> {
             head.status = StatusCode::NOT_MODIFIED;
             return Ok(Response::from_parts(head, empty()));
         }
-        let mut content = self.listings.filtered(&mut index, refused).await?;
-        if format.source_of(name.package, name.file).is_some() {
-            content = format.derive(&content, name.file).ok_or_else(|| exchange.not_found())?.into();
-        }
+        let derived = format.source_of(name.package, name.file).map(|_| name.file);
+        let content =
+            self.listings.filtered(&mut index, refused, derived).await?.ok_or_else(|| exchange.not_found())?;
         head.headers.typed_insert(ContentLength(content.len() as u64));
-        Ok(Response::from_parts(head, if exchange.request.method == Method::GET { full(content) } else { empty() }))
+        Ok(Response::from_parts(
+            head,
+            if exchange.request.method == Method::GET { content.into_body() } else { empty() },
+        ))
     }
 }
 

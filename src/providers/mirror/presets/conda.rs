@@ -142,10 +142,14 @@ fn parser(path: &str) -> Option<Parser> {
     let is_json = matches!(name, "repodata" | "current_repodata" | "repodata_from_packages");
     Some(match (name, extension) {
         ("repodata_shards", "msgpack.zst") => {
-            Parser::Binary { parse: repodata::sharded, bytes_max: SHARD_INDEX_BYTES_MAX }
+            Parser::Binary { parse: repodata::sharded, bytes_max: SHARD_INDEX_BYTES_MAX, is_compressed: true }
         }
-        (_, "json") if is_json => Parser::Binary { parse: repodata::plain, bytes_max: JSON_BYTES_MAX },
-        (_, "json.zst") if is_json => Parser::Binary { parse: repodata::compressed, bytes_max: JSON_BYTES_MAX },
+        (_, "json") if is_json => {
+            Parser::Binary { parse: repodata::plain, bytes_max: JSON_BYTES_MAX, is_compressed: false }
+        }
+        (_, "json.zst") if is_json => {
+            Parser::Binary { parse: repodata::compressed, bytes_max: JSON_BYTES_MAX, is_compressed: true }
+        }
         _ => return None,
     })
 }

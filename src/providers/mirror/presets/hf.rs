@@ -283,7 +283,7 @@ fn describe_file(mut fetched: Fetched, commit: &str) -> Fetched {
     fetched.keep(LINKED_SIZE);
     // The hub always names the commit. A proxy's error page does not.
     if fetched.header(COMMIT).is_none() {
-        fetched = fetched.expecting(Format::NotHtml);
+        fetched = fetched.expecting_no_html();
     }
     let Some(tag) = fetched.header(LINKED_ETAG).or(fetched.header("etag")).map(str::to_owned) else { return fetched };
     let hex = tag.trim_start_matches("W/").trim_matches('"');
