@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{HeaderValue, Response};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep_until, timeout};
 
 use super::state::{Router, ValidationState};
 use crate::{
@@ -50,7 +50,12 @@ impl Router {
         let wait = self.shared.context.wait_for(&self.key);
         let terms = ValidationTerms { scope, max_age, wait, awaits: self.awaits() };
         let validated = Box::pin(revalidate(&self.shared, &self.key, &terms, candidates));
-        let validated = timeout_at(self.deadline, without_slot(validated)).await;
+        let validated = tokio::select! {
+            // The call to a holder times out at the same moment, and the next holder would then download a change again.
+            biased;
+            () = sleep_until(self.deadline) => Err(()),
+            validated = without_slot(validated) => Ok(validated),
+        };
         if let Ok(Some((_, outcome))) = &validated {
             stale_warning::record(&self.shared, &self.key, outcome);
         }
