@@ -17,10 +17,10 @@ use crate::{
     key::{Key, NodeName},
     operations::{answers, blocks, key_sets, pull, survey::has_vanished},
     provider::{
-        Answer, Body, Cluster, OriginState, OriginVerdict, Presence, Report, Setting, UpdateError, content,
-        deny::DenyList,
+        Answer, Body, Cluster, OriginState, OriginVerdict, Presence, Report, RunningDownload, Setting, UpdateError,
+        content, deny::DenyList,
     },
-    request::{blocks::report_corrupt, derived, origin_verdict, route},
+    request::{blocks::report_corrupt, derived, download_state, origin_verdict, route},
     route_error::{Attempt, AttemptError, RouteError},
     runtime::{Shared, nested::without_slot, origin_watch, ports::registry::Which},
 };
@@ -127,6 +127,10 @@ impl Cluster for Handle {
         if let Some(shared) = self.shared.upgrade() {
             origin_watch::until_relay_fails(&shared.routing, witness).await;
         }
+    }
+
+    async fn download(&self, key: &Key) -> Option<RunningDownload> {
+        download_state::find(&*self.shared.upgrade()?, key).await
     }
 
     async fn origin_verdict(&self, key: &Key) -> OriginVerdict {

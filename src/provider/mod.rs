@@ -15,6 +15,7 @@ mod body;
 pub(crate) mod content;
 pub(crate) mod deny;
 pub(crate) mod digest;
+mod download;
 mod errors;
 pub(crate) mod expiry;
 mod freshness;
@@ -79,6 +80,7 @@ pub use self::{
 };
 pub(crate) use self::{
     blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
+    download::{RunningDownload, Waited},
     errors::is_shortage,
     freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED, STALE_PREFIX},
     header_names::BLOCK_MAP,

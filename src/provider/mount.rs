@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     body::Body,
     deny::{DenyList, Rule, Spellings, is_from_tier},
+    download::RunningDownload,
     errors::UpdateError,
     expiry::Lifetime,
 };
@@ -334,6 +335,9 @@ pub(crate) trait Cluster: Send + Sync {
     /// Completes when a request that this node starts to relay now is not worth waiting for, because its origin is down. `witness`
     /// is a key that can be probed in its place. Cancel safe.
     async fn until_relay_fails(&self, witness: &Key);
+
+    /// Asks the nodes that may be downloading `key` from its origin. Takes at most a second.
+    async fn download(&self, key: &Key) -> Option<RunningDownload>;
 
     /// Waits until the rate limits allow a short origin request outside of an update.
     async fn pace(&self, key: &Key) -> Result<(), UpdateError>;

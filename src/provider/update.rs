@@ -6,16 +6,18 @@ use std::{
         Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use http::{Request, Response};
 use http_body_util::BodyExt;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     at_least::version_in,
     body::{Body, BoxError, body},
+    download::RunningDownload,
     tier::{OriginCall, UpstreamAge},
     version::{AskedAt, DataVersion},
 };
@@ -100,6 +102,15 @@ struct Counted {
     is_silent: OnceLock<()>,
     /// Whether the update has reached a built-in provider that relies on validation.
     validates: OnceLock<()>,
+    download: Mutex<Option<Download>>,
+}
+
+/// The origin's response that an update is reading.
+#[derive(Debug)]
+struct Download {
+    content_type: String,
+    began: Instant,
+    last_chunk: Option<Instant>,
 }
 
 impl Progress {
@@ -133,6 +144,17 @@ impl Progress {
     /// Returns a counter that grows while the update makes progress.
     pub(crate) fn mark(&self) -> u64 {
         self.bytes() + self.0.signs.load(Ordering::Relaxed)
+    }
+
+    /// Describes the download from the origin, once its body has begun.
+    pub(crate) fn download(&self, since_failure: Option<Duration>) -> Option<RunningDownload> {
+        let download = self.lock_download();
+        let Download { content_type, began, last_chunk } = download.as_ref()?;
+        Some(RunningDownload::new(content_type.clone(), began.elapsed(), last_chunk.as_ref()?.elapsed(), since_failure))
+    }
+
+    fn lock_download(&self) -> MutexGuard<'_, Option<Download>> {
+        self.0.download.lock().expect("no panic under this lock")
     }
 }
 
@@ -302,6 +324,24 @@ impl UpdateContext {
     /// Reports progress that transfers no bytes, such as verifying a download. Call this every few seconds.
     pub fn note_work(&self) {
         self.progress.0.signs.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Reports that the origin has begun to send new content.
+    #[cfg(feature = "files")]
+    pub(crate) fn note_download(&self, content_type: String) {
+        *self.progress.lock_download() = Some(Download { content_type, began: Instant::now(), last_chunk: None });
+    }
+
+    /// Reports a chunk of that content. An empty one means that the source is buffering.
+    #[cfg(feature = "files")]
+    pub(crate) fn note_chunk(&self, bytes: usize) {
+        match bytes {
+            0 => self.note_work(),
+            _ => self.note_progress(bytes as u64),
+        }
+        if let Some(download) = &mut *self.progress.lock_download() {
+            download.last_chunk = Some(Instant::now());
+        }
     }
 
     /// Notifies the waiting requests that [`Provider::serve_part`](super::Provider::serve_part) can respond to them now.

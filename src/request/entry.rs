@@ -24,7 +24,7 @@ use crate::{
     },
     key::Key,
     provider::{
-        self, AT_LEAST, AtLeast, Body, CacheOutcome, Freshness, ServedBy, ToHandler, VALIDATION,
+        self, AT_LEAST, AtLeast, Body, CacheOutcome, Freshness, ServedBy, ToHandler, VALIDATION, Waited,
         expiry::{ANY_AGE, Lifetime, max_age_value},
         header_names::{MAX_AGE, SPLIT},
         tier::is_confirmed_within,
@@ -95,6 +95,8 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
             copy = age::of_response(shared, key, began, &mut response);
         } else if let Some(max_age) = expired {
             drop(response);
+            let max_age =
+                parts.extensions.get().map_or(max_age, |Waited(since)| max_age.saturating_add(since.elapsed()));
             let recheck =
                 |max_age| send_once(shared, key, &parts, provider::empty(), Some(Recheck::Expired(max_age))).boxed();
             response = match limit {

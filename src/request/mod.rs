@@ -31,6 +31,7 @@
 //! and may end the `backoffs` of its key.
 //! What a client gets of a repository before a copy has it becomes a `pending_fetch`, and `absence` asks again for what its origin has lacked.
 //! A key that its origin has removed is always validated, and refused unless the origin has it again: see `removal`.
+//! A mirror whose client waits for an index asks for the `download_state`.
 //! `zone_reads` reports the reads that left the zone.
 //! A silent origin raises a `suspicion` on all members, and `origin_verdict` asks them whether it has failed.
 
@@ -42,6 +43,7 @@ pub(crate) mod blocks;
 pub(crate) mod correct_claim;
 pub(crate) mod derived;
 pub(crate) mod direct_call;
+pub(crate) mod download_state;
 mod early_response;
 mod entry;
 mod export_batch;

@@ -12,14 +12,26 @@ use tokio_util::{
     task::AbortOnDropHandle,
 };
 
-use crate::{core::updater::FETCH_MAX, key::Key, provider::Progress};
+use crate::{
+    core::updater::FETCH_MAX,
+    key::Key,
+    provider::{Progress, RunningDownload},
+    util::ttl_map::TtlMap,
+};
 
 /// Progress checks per stall timeout.
 const CHECKS: u32 = 8;
+/// How long the failure of a long download is remembered. Its clients have retried by then.
+const FAILURE_TTL: Duration = Duration::from_secs(60);
+const FAILURES_MAX: usize = 1_024;
 
 /// The running updates.
-#[derive(Debug, Default)]
-pub(crate) struct RunningUpdates(Mutex<BTreeMap<Key, Entry>>);
+#[derive(Debug)]
+pub(crate) struct RunningUpdates {
+    running: Mutex<BTreeMap<Key, Entry>>,
+    /// When the long download of each key has failed.
+    failures: Mutex<TtlMap<Key, Instant, Instant>>,
+}
 
 #[derive(Debug)]
 struct Entry {
@@ -46,6 +58,12 @@ impl Entry {
     }
 }
 
+impl Default for RunningUpdates {
+    fn default() -> Self {
+        Self { running: Mutex::default(), failures: Mutex::new(TtlMap::new(FAILURES_MAX)) }
+    }
+}
+
 impl RunningUpdates {
     /// Whether an update of `key` runs.
     pub(crate) fn is_running(&self, key: &Key) -> bool {
@@ -60,6 +78,22 @@ impl RunningUpdates {
     /// What the update of `key` has received, if one runs.
     pub(crate) fn received(&self, key: &Key) -> Option<Received> {
         self.lock().get(key).map(Entry::received)
+    }
+
+    /// Describes the download of `key` from its origin, if one runs.
+    pub(crate) fn download(&self, key: &Key) -> Option<RunningDownload> {
+        let since_failure = self.failures().get(key, Instant::now()).map(Instant::elapsed);
+        self.lock().get(key)?.progress.download(since_failure)
+    }
+
+    /// Records how an update has ended, for the next [`download`](Self::download) of its key.
+    pub(crate) fn note_result(&self, key: &Key, progress: &Progress, has_failed: bool) {
+        if !has_failed {
+            self.failures().remove(key);
+        } else if progress.download(None).is_some_and(|download| download.age() >= RunningDownload::LONG) {
+            let now = Instant::now();
+            self.failures().insert(key.clone(), now, now, FAILURE_TTL);
+        }
     }
 
     /// All running updates, the oldest first.
@@ -96,7 +130,11 @@ impl RunningUpdates {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
-        self.0.lock().expect("no panic under this lock")
+        self.running.lock().expect("no panic under this lock")
+    }
+
+    fn failures(&self) -> MutexGuard<'_, TtlMap<Key, Instant, Instant>> {
+        self.failures.lock().expect("no panic under this lock")
     }
 }
 

@@ -142,6 +142,7 @@ impl PeerService for PeerServer {
             Call::FreeSpace(_) => Reply::FreeSpace(shared.disk.watermarks().free()),
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
             Call::Progress(call) => Reply::Progress(shared.routing.running_updates.progress(&call.key)),
+            Call::DownloadState(call) => Reply::Download(shared.routing.running_updates.download(&call.key)),
             Call::Events(calls::Events { after, key, timeout_ms }) => {
                 Reply::Events(events::tell(shared, after, key.as_ref(), millis(timeout_ms)).await)
             }

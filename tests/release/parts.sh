@@ -292,13 +292,13 @@ stalls() {
   run_tests default --run-ignored only -E 'test(/^git_mirrors::stalls::/)'
 }
 
-# Every kind of mirror with its real clients, 20 cold installs at once, and through two tiers. Needs root.
+# Every kind of mirror with its real clients, 20 cold installs at once, and through two tiers. Slow and large indexes. Needs root.
 mirrors() {
   install_clients
   build_tests
   DATAD_TEST_INSTALLS=20 run_tests long --run-ignored all packages::installs::
-  DATAD_TEST_TIERS=1 run_tests long --run-ignored all packages::installs::
-  ignored_tests 'test(/^packages::(digests|presets::(hangs|stalls))::/)'
+  DATAD_TEST_TIERS=1 run_tests long --run-ignored all packages::installs:: -- --skip 20_kb_a_second
+  ignored_tests 'test(/^packages::(digests|large_indexes|presets::(hangs|keep_alive|stalls))::/)'
 }
 
 # The recipes for RPM, Nix, RubyGems and others in docs/other-clients.md. Needs root.

@@ -519,6 +519,7 @@ async fn update_once(
     let running = AbortOnDropHandle::new(tokio::spawn(task.enclosing.clone().scope(running).instrument(span)));
     let outcome = supervise(running, task, parts.context.config.update_timeout).await;
     let has_failed = outcome.is_err() && !is_forgotten_at(parts, key, context.peers(), &task.not_held);
+    parts.routing.running_updates.note_result(key, progress, outcome.is_err());
     record_update(parts, task, &context, &outcome).await;
     let bytes = progress.bytes().saturating_sub(received);
     if context.peers().is_empty() {

@@ -24,7 +24,7 @@ use crate::{
         usage,
     },
     key::{Key, NodeName},
-    provider::{Answer, AtLeast, DataVersion, Scope, tier::Chain},
+    provider::{Answer, AtLeast, DataVersion, RunningDownload, Scope, tier::Chain},
     route_error::FailureKind,
 };
 
@@ -133,6 +133,12 @@ pub(crate) struct KeepCopy {
 /// if an update runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
+    pub(crate) key: Key,
+}
+
+/// Asks a node about its download of the key from the origin, if one runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DownloadState {
     pub(crate) key: Key,
 }
 
@@ -510,6 +516,7 @@ pub(crate) enum Call {
     ValidateListing(ValidateListing),
     Suspect(Suspect),
     LastConfirmed(LastConfirmed),
+    DownloadState(DownloadState),
 }
 
 impl Call {
@@ -517,7 +524,7 @@ impl Call {
     pub(crate) fn for_revision(self, revision: u16) -> Option<Self> {
         match self {
             call if revision >= REVISION_REMOVALS => Some(call),
-            Self::LastConfirmed(_) => None,
+            Self::LastConfirmed(_) | Self::DownloadState(_) => None,
             Self::Intend(Intend { mut records }) => {
                 records.retain(|record| !is_removal(record));
                 (!records.is_empty()).then_some(Self::Intend(Intend { records }))
@@ -574,6 +581,7 @@ pub(crate) enum Reply {
     CheckFailure(Option<StaleReason>),
     HasFailed(bool),
     AgeMs(Option<u64>),
+    Download(Option<RunningDownload>),
 }
 
 impl Reply {
@@ -660,6 +668,7 @@ requests! {
     Call::FailedCheck(FailedCheck) => Reply::CheckFailure(Option<StaleReason>),
     Call::Suspect(Suspect) => Reply::Noted(()),
     Call::LastConfirmed(LastConfirmed) => Reply::AgeMs(Option<u64>),
+    Call::DownloadState(DownloadState) => Reply::Download(Option<RunningDownload>),
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
     Call::Missed(Missed) => Reply::MissNoted(()),
@@ -724,9 +733,12 @@ mod tests {
 
     #[test]
     fn the_last_release_gets_no_call_that_it_does_not_know() {
-        let call = Call::from(LastConfirmed { key: Key::new("a/b").unwrap(), scope: Scope::all() });
-        assert_eq!(call.clone().for_revision(REVISION_REMOVALS - 1), None);
-        assert_eq!(call.clone().for_revision(REVISION_REMOVALS), Some(call));
+        let key = Key::new("a/b").unwrap();
+        for call in [Call::from(DownloadState { key: key.clone() }), LastConfirmed { key, scope: Scope::all() }.into()]
+        {
+            assert_eq!(call.clone().for_revision(REVISION_REMOVALS - 1), None);
+            assert_eq!(call.clone().for_revision(REVISION_REMOVALS), Some(call));
+        }
     }
 
     #[test]

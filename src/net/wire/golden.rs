@@ -331,6 +331,15 @@ fn the_wire_form_of_verdicts_on_origins_is_pinned() {
 }
 
 #[test]
+fn the_wire_form_of_downloads_is_pinned() {
+    use crate::provider::RunningDownload;
+    let millis = std::time::Duration::from_millis;
+    let download = RunningDownload::new("t".to_owned(), millis(7), millis(2), Some(millis(9)));
+    pinned(&StreamHeader::Call(super::calls::DownloadState { key: Key::new("k").unwrap() }.into()), "0134016b");
+    pinned(&Reply::Download(Some(download)), "2601017407020109");
+}
+
+#[test]
 fn the_wire_form_of_removals_is_pinned() {
     use crate::{
         core::catalog::{Intent, Removal},

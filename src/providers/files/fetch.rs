@@ -197,13 +197,10 @@ impl Files {
             return Ok(held.expect("only a held object can be unchanged").clone());
         };
         context.expect_bytes(metadata.size.unwrap_or(0));
-        let bytes = bytes.inspect_ok(|chunk| match chunk.len() {
-            // The source is buffering.
-            0 => context.note_work(),
-            length => context.note_progress(length as u64),
-        });
+        let bytes = bytes.inspect_ok(|chunk| context.note_chunk(chunk.len()));
         let size = metadata.size;
         let mut object = Object::announced(name, metadata.clone(), representation);
+        context.note_download(object.content_type.clone());
         let known = object.clone();
         let upstream = OriginCall::upstream_age();
         let incoming = self.incoming.begin(name, size, move |request| {

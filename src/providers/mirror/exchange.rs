@@ -1,6 +1,7 @@
 //! One client request, and the ways in which a preset can answer it.
 
 use std::{
+    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -20,6 +21,7 @@ use super::{
     document::Stored,
     format::TEXT_BYTES_MAX,
     gzip::RenderedFor,
+    keep_alive::DownloadWatch,
     resource::with_header,
     rules::Lifetime,
     site::{Site, request_for},
@@ -85,6 +87,8 @@ pub(super) struct Exchange<'a> {
     pub(super) silence: &'a CancellationToken,
     /// The headers of the tag or branch whose target lacks the requested file.
     pub(super) absent_from: &'a OnceLock<HeaderMap>,
+    /// Is present if the client waits for as long as its index arrives.
+    pub(super) watch: Option<&'a DownloadWatch>,
 }
 
 impl Exchange<'_> {
@@ -210,9 +214,15 @@ impl Exchange<'_> {
 
     /// Returns a response within its lifetime, or one that is marked as stale. These `conditions` of the client apply.
     async fn route(&self, key: &Key, lifetime: Lifetime, method: Method, conditions: &[HeaderName]) -> Reply {
-        match self.cluster.is_held(key) {
-            true => self.route_listed(key, lifetime, &method, conditions).await,
-            false => Box::pin(self.fetch_or_recall(key, lifetime, &method, conditions)).await,
+        let routed = pin!(async {
+            match self.cluster.is_held(key) {
+                true => self.route_listed(key, lifetime, &method, conditions).await,
+                false => Box::pin(self.fetch_or_recall(key, lifetime, &method, conditions)).await,
+            }
+        });
+        match self.watch {
+            Some(watch) => self.watching(watch, key, conditions, routed).await,
+            None => routed.await,
         }
     }
 

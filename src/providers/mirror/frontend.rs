@@ -15,6 +15,7 @@ use super::{
     exchange::{Exchange, Reply, copy_freshness},
     gate::Gate,
     gzip::{self, Compressor},
+    keep_alive::DownloadWatch,
     outage::generations,
     site::{TOO_LONG, base_name},
 };
@@ -32,18 +33,26 @@ use crate::{
     util::header::header_value,
 };
 
+/// Clones share their state.
+#[derive(Clone)]
 pub(super) struct MirrorFrontend {
-    engine: Arc<Engine>,
-    gate: Gate,
-    compressor: Compressor,
+    pub(super) engine: Arc<Engine>,
+    gate: Arc<Gate>,
+    compressor: Arc<Compressor>,
 }
 
 impl MirrorFrontend {
     pub(super) fn new(engine: Arc<Engine>, gate: Gate) -> Self {
-        Self { engine, gate, compressor: Compressor::default() }
+        Self { engine, gate: gate.into(), compressor: Arc::default() }
     }
 
-    async fn read(&self, key: &Key, mut request: Parts, body: &[u8]) -> Reply {
+    pub(super) async fn read(
+        &self,
+        key: &Key,
+        request: &mut Parts,
+        body: &[u8],
+        watch: Option<&DownloadWatch>,
+    ) -> Reply {
         let engine = &*self.engine;
         let site = &self.engine.site;
         let cluster = site.cluster().expect("a node attaches its mirrors before it accepts requests");
@@ -57,7 +66,7 @@ impl MirrorFrontend {
             site,
             policy: engine,
             cluster,
-            request: &request,
+            request,
             body,
             key: &key,
             path,
@@ -65,6 +74,7 @@ impl MirrorFrontend {
             stale: &OnceLock::new(),
             silence: &CancellationToken::new(),
             absent_from: &OnceLock::new(),
+            watch,
         };
         let mut response = match exchange.unless_stale(self.gate.respond(&exchange).await) {
             Err(MountError::Route(error)) => Box::pin(self.translate(&exchange, error)).await?,
@@ -239,7 +249,10 @@ impl Frontend for MirrorFrontend {
         if let Some(query) = request.uri.query().filter(|_| key.as_str().ends_with(TOO_LONG)) {
             request.extensions.insert(LongQuery(self.engine.forwarded_query(base_name(key), query)));
         }
-        self.read(key, request, &body).await
+        if request.method == Method::GET && self.engine.kind != MirrorKind::Files && self.engine.is_mutable(key) {
+            return self.read_index(key, request).await;
+        }
+        self.read(key, &mut request, &body, None).await
     }
 }
 

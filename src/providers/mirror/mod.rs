@@ -18,6 +18,7 @@
 //! | `preset`, `presets` | what distinguishes the ecosystems |
 //! | `engine`, `site` | the state of one mirror |
 //! | `frontend`, `exchange`, `admission` | a client's request |
+//! | `keep_alive` | clients that wait for a slow index |
 //! | `fetch`, `links` | a request to the origin, and the lookup of an artifact in its index |
 //! | `refusals`, `answers` | absences and refusals: recognizing and storing them |
 //! | `heads` | headers of immutable content without a copy |
@@ -57,6 +58,7 @@ mod held;
 mod history;
 mod holdings;
 mod html;
+mod keep_alive;
 mod links;
 mod moves;
 mod name;

@@ -69,6 +69,12 @@ pub(super) trait Preset: Send + Sync {
         matches!(self.format(path), Format::Text(_))
     }
 
+    /// Returns whether clients ignore spaces before the mutable metadata at `path`, and need no header but its content type.
+    /// Spaces then [keep them waiting](super::keep_alive) for a slow download.
+    fn allows_leading_spaces(&self, _path: &str) -> bool {
+        false
+    }
+
     /// Returns whether clients test for `path` by HEAD, and may never download it.
     fn is_probed(&self, _path: &str) -> bool {
         false

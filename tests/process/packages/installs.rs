@@ -13,6 +13,7 @@ use std::{
     collections::BTreeMap,
     os::unix::fs::PermissionsExt,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use axum::{Router, response::IntoResponse};
@@ -32,6 +33,9 @@ use super::{
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/packages/clients");
 const RULES: &str = "ci read pypi/demo pypi/setuptools npm/demo npm/ms npm/@scope/* oci/team/demo hf/team/demo hf/team/typo \
     cargo/demo go/example.test/!demo go/sumdb/* maven/* conda/* apt/*\nanyone monitor *";
+
+/// npm's script always turns them off.
+const NO_RETRIES: &str = "export PIP_RETRIES=0 UV_HTTP_RETRIES=0 CARGO_NET_RETRY=0;";
 
 /// Successful GETs by user agent and path.
 type Downloads = Arc<Mutex<BTreeMap<(String, String), usize>>>;
@@ -69,10 +73,14 @@ impl Script {
     }
 
     async fn install(&self, client: &str, port: u16) -> String {
+        self.install_with("", client, port).await
+    }
+
+    async fn install_with(&self, setup: &str, client: &str, port: u16) -> String {
         let tls = Tls::before_address(([127, 0, 0, 1], port).into()).await;
         let (https, ca, kind) = (tls.https(), tls.authority(), self.kind);
         let urls = format!("NODE=127.0.0.1:{port} URL=http://$NODE/{kind} HTTPS={https}/{kind}");
-        self.run(&format!("{urls} CA='{}'; with_{client}", ca.display())).await
+        self.run(&format!("{setup} {urls} CA='{}'; with_{client}", ca.display())).await
     }
 
     async fn lower_tier(&self, upper: &Cluster) -> Cluster {
@@ -142,6 +150,44 @@ async fn installs(kind: &'static str, server: &str, client: &str, artifact: &str
     server.kill().await.unwrap();
     cluster.nodes[0].kill9();
     assert_eq!(script.install(client, ports[1]).await, "1.1.0");
+}
+
+/// A changed index of 1.5 MB arrives at 20 KB a second. No client may retry, at any node of either tier.
+async fn installs_from_a_slow_index(kind: &'static str, index: &str, clients: &[&str]) {
+    let port = port();
+    let script =
+        Script { kind, folder: tempfile::tempdir().unwrap(), port, origin: format!("http://127.0.0.1:{port}") };
+    let slow = "nginx_rules+=' limit_rate 20k; location ~ [.]whl$ { limit_rate 0; }'; serve";
+    let _server = script.command(slow).spawn().unwrap();
+    let upper = script.cluster().await;
+    let lower = script.lower_tier(&upper).await;
+    eventually("the origin listens", || async { get(script.port, "/").await.is_ok() }).await;
+    script.run("publish 1.0.0").await;
+    assert_eq!(script.install(clients[0], lower.nodes[0].http).await, "1.0.0");
+    upper.until_stored().await;
+    lower.until_stored().await;
+
+    script.run(&format!("publish 1.1.0; printf '%1500000s' '' >>\"$ROOT/{index}\"")).await;
+    // The copies expire after 200 ms.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut installs = Vec::new();
+    for node in upper.nodes.iter().chain(&lower.nodes) {
+        for client in clients {
+            installs.push(script.install_with(NO_RETRIES, client, node.http));
+        }
+    }
+    let versions = join_all(installs).await;
+    assert!(versions.iter().all(|version| version == "1.1.0"), "{versions:?}");
+}
+
+#[tokio::test]
+#[ignore = "tests/long mirrors"]
+async fn clients_wait_for_an_index_that_arrives_at_20_kb_a_second() {
+    tokio::join!(
+        installs_from_a_slow_index("pypi", "simple/demo/index.json", &["pip", "uv"]),
+        installs_from_a_slow_index("npm", "demo.json", &["npm"]),
+        installs_from_a_slow_index("cargo", "de/mo/demo", &["cargo"]),
+    );
 }
 
 macro_rules! clients {

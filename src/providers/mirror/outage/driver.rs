@@ -21,7 +21,7 @@ use crate::{
 };
 
 const TIMEOUT: HeaderValue = HeaderValue::from_static("timeout");
-pub(super) const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
+pub(in crate::providers::mirror) const UNAVAILABLE: HeaderValue = HeaderValue::from_static("unavailable");
 
 pub(crate) type Outcome<B> = Result<Response<B>, MountError>;
 

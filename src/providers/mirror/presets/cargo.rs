@@ -56,6 +56,10 @@ impl Preset for Cargo {
         true
     }
 
+    fn allows_leading_spaces(&self, path: &str) -> bool {
+        is_crate(path)
+    }
+
     fn lists_replaceable(&self, path: &str) -> bool {
         is_crate(path)
     }

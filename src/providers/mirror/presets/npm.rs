@@ -102,6 +102,10 @@ impl Preset for Npm {
         true
     }
 
+    fn allows_leading_spaces(&self, path: &str) -> bool {
+        !ENDPOINTS.contains(&path)
+    }
+
     fn lists_replaceable(&self, path: &str) -> bool {
         self.package(path) == Some(path)
     }

@@ -92,6 +92,10 @@ impl Preset for Pypi {
         true
     }
 
+    fn allows_leading_spaces(&self, _path: &str) -> bool {
+        true
+    }
+
     async fn fetch(&self, fetch: Fetch<'_>) -> Result<Fetched, UpdateError> {
         let (project, file) = fetch.path.split_once('/').unwrap_or((fetch.path, ""));
         let page = match project {

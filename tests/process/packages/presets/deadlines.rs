@@ -1,4 +1,4 @@
-//! A request that runs out of time while its origin is working gets 504, and never the last answer.
+//! A request that runs out of time while its origin is working gets 504 or more time, and never the last answer.
 
 use std::{
     convert::Infallible,
@@ -85,7 +85,7 @@ async fn timeouts_before_new_version(node: &Node, path: &str, headers: &[(&str, 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_index_that_takes_75_s_behind_two_tiers_gives_504_and_then_its_new_version() {
+async fn an_index_that_takes_75_s_behind_two_tiers_arrives_without_a_504() {
     let origin = SlowOrigin::start().await;
     let upper = Nodes::start(1, &origin.router, "npm=URL").await;
     let lower = Nodes::start(1, &upper.router(), "npm=URL/npm").await;
@@ -96,7 +96,7 @@ async fn an_index_that_takes_75_s_behind_two_tiers_gives_504_and_then_its_new_ve
         sleep(Duration::from_secs(10)).await;
         timeouts_before_new_version(&upper.nodes[0], "/npm/demo", &[]).await
     };
-    assert_eq!(tokio::join!(timeouts_before_new_version(&lower.nodes[0], "/npm/demo", &[]), late), (1, 1));
+    assert_eq!(tokio::join!(timeouts_before_new_version(&lower.nodes[0], "/npm/demo", &[]), late), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]

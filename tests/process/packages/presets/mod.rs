@@ -6,6 +6,7 @@ mod gated;
 mod generations;
 mod hangs;
 mod inherited_rules;
+mod keep_alive;
 mod lifetimes;
 mod nodes;
 mod pointers;

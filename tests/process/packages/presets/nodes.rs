@@ -107,10 +107,17 @@ fn open(mirror: &str, folder: &std::path::Path, transport: Arc<Direct>) -> Mirro
     Mirror::open_with(config, transport).unwrap().with_storage(|files| files.with_blocks(blocks))
 }
 
-impl Entry for &Node {
-    async fn send(self, mut request: Request<Full<Bytes>>) -> Answer {
+impl Node {
+    /// Returns a response as soon as it begins.
+    pub(super) async fn begin(&self, mut request: Request<Full<Bytes>>) -> Response<Body> {
         request.headers_mut().entry("host").or_insert("localhost".parse().unwrap());
-        let (head, content) = self.gateway.clone().oneshot(request).await.unwrap().into_parts();
+        self.gateway.clone().oneshot(request).await.unwrap().map(body)
+    }
+}
+
+impl Entry for &Node {
+    async fn send(self, request: Request<Full<Bytes>>) -> Answer {
+        let (head, content) = self.begin(request).await.into_parts();
         Answer { status: head.status, headers: head.headers, body: content.collect().await.unwrap().to_bytes() }
     }
 }

@@ -1,0 +1,44 @@
+//! The state of a download from an origin, for the nodes whose clients wait for it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// A download whose first bytes have arrived. It is a wire type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RunningDownload {
+    pub(crate) content_type: String,
+    age_ms: u64,
+    idle_ms: u64,
+    since_failure_ms: Option<u64>,
+}
+
+/// A request extension: the request repeats one that arrived at this time, so it accepts whatever was fresh then.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Waited(pub(crate) Instant);
+
+impl RunningDownload {
+    /// From this age on, responses begin before the download has ended. pip gives up after 15 s without a byte.
+    pub(crate) const LONG: Duration = Duration::from_secs(10);
+
+    pub(crate) fn new(content_type: String, age: Duration, idle: Duration, since_failure: Option<Duration>) -> Self {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Self { content_type, age_ms: millis(age), idle_ms: millis(idle), since_failure_ms: since_failure.map(millis) }
+    }
+
+    /// Returns the time since the origin's headers.
+    pub(crate) fn age(&self) -> Duration {
+        Duration::from_millis(self.age_ms)
+    }
+
+    /// Returns the time since its last progress.
+    pub(crate) fn idle(&self) -> Duration {
+        Duration::from_millis(self.idle_ms)
+    }
+
+    /// Returns the time since a [long](Self::LONG) download of the same key has failed on that node, if that was recent.
+    pub(crate) fn since_failure(&self) -> Option<Duration> {
+        self.since_failure_ms.map(Duration::from_millis)
+    }
+}
