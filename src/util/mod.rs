@@ -6,9 +6,11 @@
 //! | --- | --- |
 //! | `body` | buffered, throttled and guarded HTTP bodies |
 //! | `codec` | message framing and bincode |
+//! | `deflate` | compression whose bytes no Cargo feature changes |
 //! | `expiry_map` | a deadline for each key, in order of time |
 //! | `fair_semaphore` | a concurrency limit that no single caller can exhaust |
 //! | `header` | header values with letters beyond ASCII |
+//! | `json` | JSON whose bytes no Cargo feature changes |
 //! | `keyed_window` | a concurrency limit under which a slow key delays only its own callers |
 //! | `log_throttle` | one line a minute for a warning that repeats |
 //! | `memory` | the memory budget, and a cache that shares it |
@@ -23,9 +25,13 @@ pub(crate) mod body;
 pub(crate) mod codec;
 pub(crate) mod counted;
 pub(crate) mod crypto;
+#[cfg(any(feature = "files", feature = "git"))]
+pub(crate) mod deflate;
 pub(crate) mod expiry_map;
 pub(crate) mod fair_semaphore;
 pub(crate) mod header;
+#[cfg(feature = "files")]
+pub(crate) mod json;
 pub(crate) mod keyed_window;
 pub(crate) mod log_throttle;
 pub(crate) mod memory;

@@ -80,6 +80,22 @@ builds() {
   done
 }
 
+# Features of our dependencies that an application may enable change no answer: clients, archives and rewritten indexes.
+features() {
+  local folder=$PWD/target/features
+  local enabled=(reqwest/{brotli,cookies,deflate,gzip,hickory-dns,system-proxy,zstd} flate2/zlib-rs quick-xml/escape-html
+    serde_json/{arbitrary_precision,preserve_order} time/large-dates)
+  # In a copy, because cargo takes these features only from a manifest, and adds their crates to the lock file.
+  rm -rf "$folder/source"
+  mkdir -p "$folder/source"
+  git ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read --files-from - -c | tar -xC "$folder/source"
+  cd "$folder/source" || return
+  sed -i "s|^\[features\]\$|&\nforeign = [$(printf '"%s", ' "${enabled[@]}")]|" Cargo.toml
+  install_nextest
+  CARGO_TARGET_DIR=$folder/target cargo nextest run --cargo-profile dev --features foreign --lib --test process \
+    -E 'test(with_any_cargo_features) | test(/^providers::mirror::/) | test(/^git_mirrors::browse::(archives|routes)::/)'
+}
+
 # An application's seed is the same run with and without the simulator's features.
 bare-simulator() {
   build_tests
@@ -313,7 +329,7 @@ zones() {
   DATAD_TEST_PROGRAM=$program ignored_tests 'test(/^zones::/)'
 }
 
-# Installs from archive URLs, and a 500 MB file.
+# Installs from archive URLs, a 500 MB file, and the pages of 30,000 files.
 archives() {
   install_clients
   ignored_tests 'test(/^git_mirrors::browse::/)'

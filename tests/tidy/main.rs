@@ -217,6 +217,23 @@ fn decisions_name_no_runtime_no_network_and_no_files() {
     }
 }
 
+/// An application's Cargo features change what these do. The program is built without those.
+#[test]
+fn the_library_builds_no_http_client_and_no_encoder_that_cargo_features_change() {
+    let all = sources("src");
+    let library = Crate::read(&all, "lib.rs");
+    let files = || all.keys().filter(|file| !file.starts_with("cli/"));
+    let has_client = |file: &&String| {
+        library.names_crate(file, "reqwest")
+            && ["Client::builder()", "Client::new()"].iter().any(|it| all[*file].contains(it))
+    };
+    assert_eq!(Vec::from_iter(files().filter(has_client)), ["providers/origin/connections.rs"]);
+    for file in files().filter(|file| library.names_crate(file, "flate2")) {
+        let encoders = ["Compression", "GzEncoder", "DeflateEncoder", "ZlibEncoder"];
+        assert!(!encoders.iter().any(|name| library.names(file, name)), "{file}: use util::deflate");
+    }
+}
+
 /// Otherwise each release would give each seed of the simulator another run.
 #[test]
 fn a_node_gets_the_version_of_its_program_from_its_world() {

@@ -3,10 +3,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use flate2::{
-    Compression,
-    write::{GzEncoder, MultiGzDecoder},
-};
+use flate2::write::MultiGzDecoder;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyExt;
@@ -19,7 +16,10 @@ use crate::{
     key::Key,
     provider::{Body, UpdateError, full},
     providers::parts::ByteStream,
-    util::memory::SharedCache,
+    util::{
+        deflate::{GzipEncoder, System},
+        memory::SharedCache,
+    },
 };
 
 /// Holds the largest conda index.
@@ -88,7 +88,7 @@ impl Compressor {
     async fn compress(&self, body: Body) -> io::Result<Bytes> {
         let _permit = self.permits.acquire().await;
         let mut chunks = body.into_data_stream();
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        let mut encoder = GzipEncoder::new(Vec::new(), System::Unknown)?;
         while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
             encoder = blocking(move || encoder.write_all(&chunk).map(|()| encoder)).await?;
         }

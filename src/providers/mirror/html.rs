@@ -27,7 +27,9 @@ impl<'a> Tag<'a> {
 impl Attribute<'_> {
     /// Returns the value with character references resolved. One with a bare `&` has not been escaped at all.
     pub(super) fn value(&self) -> Cow<'_, str> {
-        quick_xml::escape::unescape(self.value).unwrap_or(Cow::Borrowed(self.value))
+        // Plain `unescape` knows more entities with the feature `quick-xml/escape-html`.
+        quick_xml::escape::unescape_with(self.value, quick_xml::escape::resolve_xml_entity)
+            .unwrap_or(Cow::Borrowed(self.value))
     }
 }
 

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     provider::{Body, UpdateError},
     providers::parts::plain,
+    util::json::canonical,
 };
 
 /// The default lifetime of mutable metadata.
@@ -184,7 +185,7 @@ pub(super) trait Preset: Send + Sync {
 }
 
 pub(super) fn json_response(status: StatusCode, value: &serde_json::Value) -> Response<Body> {
-    let mut response = plain(status, value.to_string());
+    let mut response = plain(status, canonical(value.clone()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

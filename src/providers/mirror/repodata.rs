@@ -16,6 +16,7 @@ use super::{
     history::{HashedIndex, PartPaths},
     rewrite::{check_size, json, json_error, read_all},
 };
+use crate::util::json::canonical;
 
 /// The fields of `info` that name a folder, and the names of their links.
 pub(super) const PACKAGES: &str = "base_url";
@@ -161,7 +162,7 @@ fn without_base_url(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let Fields { info, repodata_version } = json(editor.text)?;
     let mut others: Map<_, _> = json(info.get())?;
     others.remove(PACKAGES);
-    editor.replace(info.get(), serde_json::Value::Object(others).to_string());
+    editor.replace(info.get(), canonical(serde_json::Value::Object(others)));
     // Version 2 only announces the field.
     if let Some(version) = repodata_version.filter(|version| version.get() == "2") {
         editor.replace(version.get(), "1");

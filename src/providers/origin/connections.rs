@@ -17,7 +17,7 @@ use http::{Request, Response, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, Limited, StreamBody};
 use hyper_util::client::legacy::connect::Connection;
-use reqwest::{Client, redirect::Policy};
+use reqwest::{Client, ClientBuilder, redirect::Policy};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 use tower::{Service, ServiceExt, layer::layer_fn, service_fn};
@@ -42,6 +42,12 @@ const SILENCE_PAUSE: Duration = Duration::from_secs(10);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(3_600);
 /// The size limit of the body of a redirect or an error.
 const SMALL_BYTES_MAX: usize = 256 << 10;
+
+/// Starts a client for origins. It turns off what an application's Cargo features of reqwest would turn on: a response must stay
+/// as the origin has encoded it, and names must resolve as they do for git. The caller must set a proxy or `no_proxy`.
+pub(crate) fn client_builder(tls: rustls::ClientConfig) -> ClientBuilder {
+    Client::builder().tls_backend_preconfigured(tls).no_decompression().no_hickory_dns()
+}
 
 #[derive(Debug)]
 pub(super) struct Connections {
@@ -71,7 +77,7 @@ impl Connections {
                 let negotiation = negotiation.clone();
                 service_fn(move |target| negotiation.clone().connect(Clone::clone(&connector), target, is_shared))
             });
-            let builder = Client::builder().tls_backend_preconfigured(tls).connector_layer(negotiate);
+            let builder = client_builder(tls).connector_layer(negotiate);
             let builder = builder.redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
             if let Some(proxy) = &proxy {
                 return builder.proxy(proxy.clone());
@@ -224,5 +230,40 @@ impl Negotiation {
         };
         self.avoid_http2(pause);
         Err(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+    use crate::providers::origin::tls::OriginCa;
+
+    #[tokio::test]
+    async fn a_response_stays_encoded_with_any_cargo_features() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("http://{}/", listener.local_addr().unwrap())).unwrap();
+        let connections = Connections::new(&url, &Reach::Any, None, &OriginCa::default().client_config(), 0).unwrap();
+        for encoding in ["gzip", "br", "zstd", "deflate"] {
+            let origin = async {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut head = String::new();
+                while stream.read_line(&mut head).await.unwrap() > 2 {}
+                let response =
+                    format!("HTTP/1.1 200 OK\r\ncontent-encoding: {encoding}\r\ncontent-length: 5\r\n\r\nbytes");
+                stream.write_all(response.as_bytes()).await.unwrap();
+                head
+            };
+            let request = Request::new(Bytes::new());
+            let (head, response) = tokio::join!(origin, connections.send(&url, &request));
+            assert!(!head.contains("accept-encoding"), "{head}");
+            let response = response.unwrap();
+            assert_eq!(response.headers()[header::CONTENT_ENCODING], encoding);
+            assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "bytes");
+        }
     }
 }

@@ -36,7 +36,7 @@ use crate::{
         },
         origin::{
             client::{OriginHttp, read_body},
-            connections::{CONNECT_TIMEOUT, READ_TIMEOUT},
+            connections::{CONNECT_TIMEOUT, READ_TIMEOUT, client_builder},
             error::{OriginError, causes, host, may_pass, transport_error},
             hedge,
             pool::USER_AGENT,
@@ -309,8 +309,7 @@ fn s3_client(ca: &OriginCa, options: &ClientOptions) -> object_store::Result<Htt
     if client_variables().any(|(key, _)| key != ClientConfigKey::AllowHttp) {
         return ReqwestConnector::default().connect(options);
     }
-    let client = reqwest::Client::builder()
-        .tls_backend_preconfigured(ca.client_config())
+    let client = client_builder(ca.client_config())
         .proxy(reqwest::Proxy::custom(|url| Proxy::of(url)?.url().ok()))
         .https_only(!is_on(options.get_config_value(&ClientConfigKey::AllowHttp)))
         .user_agent(USER_AGENT)

@@ -51,7 +51,7 @@ use crate::{
         origin::client::read_body,
     },
     route_error::RouteError,
-    util::header::header_value,
+    util::{header::header_value, json::canonical},
 };
 
 const COMMIT: &str = "x-repo-commit";
@@ -510,7 +510,7 @@ pub(in crate::providers::mirror) fn rewrite(editor: &mut Editor<'_>, _: &str, _:
     }
     if editor.text.contains("\"xetHash\"") {
         remove_xet(&mut document);
-        editor.replace(editor.text, document.to_string());
+        editor.replace(editor.text, canonical(document));
     }
     Ok(())
 }

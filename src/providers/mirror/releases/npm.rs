@@ -13,6 +13,7 @@ use crate::providers::{
     escape::escape,
     mirror::{document::Editor, rewrite::json},
 };
+use crate::util::json::canonical;
 
 pub(in crate::providers::mirror) const DIST_TAGS: &str = "@dist-tags";
 
@@ -113,7 +114,7 @@ impl IndexFormat for Npm {
             editor.replace(original.get(), format!("{{{}}}", entries.join(",")));
         }
         if let Some(original) = root.get("dist-tags") {
-            editor.replace(original.get(), tags.to_string());
+            editor.replace(original.get(), canonical(tags));
         }
         Ok(())
     }
@@ -123,7 +124,7 @@ impl IndexFormat for Npm {
 fn deprecated(entry: &RawValue) -> Option<String> {
     let mut fields: serde_json::Map<_, _> = json(entry.get()).ok()?;
     fields.entry("deprecated").or_insert(NOT_HELD.into());
-    Some(Value::Object(fields).to_string())
+    Some(canonical(Value::Object(fields)))
 }
 
 /// Prefers stable versions. A prerelease only replaces another prerelease.

@@ -16,6 +16,7 @@ use crate::providers::{
         rewrite::json,
     },
 };
+use crate::util::json::canonical;
 
 pub(in crate::providers::mirror) const JSON: &str = "application/vnd.pypi.simple.v1+json";
 pub(in crate::providers::mirror) const API: &str = "@json";
@@ -138,7 +139,7 @@ impl IndexFormat for Pypi {
             releases.retain(|version, _| remains(version));
         }
         lower_info(&mut root, package, refused);
-        editor.replace(editor.text, root.to_string());
+        editor.replace(editor.text, canonical(root));
         Ok(())
     }
 }

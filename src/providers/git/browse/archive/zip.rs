@@ -12,9 +12,10 @@ use bytes::BufMut;
 use time::OffsetDateTime;
 
 use super::{
-    compress::{Deflated, deflate},
+    compress::deflate,
     entries::{self, Header, Kind},
 };
+use crate::util::deflate::Deflated;
 
 /// Sizes and offsets from here on use Zip64. It is below 4 GiB because deflate can expand its input.
 const ZIP64_BYTES_MIN: u64 = 0xf000_0000;
