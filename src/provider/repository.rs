@@ -188,7 +188,7 @@ pub(crate) enum Truncation {
 }
 
 /// A matching line, or one near it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 #[cfg_attr(feature = "gateway", derive(schemars::JsonSchema))]
 pub(crate) struct GrepLine {
     #[serde(flatten)]

@@ -231,7 +231,7 @@ impl Provider for Git {
     }
 
     fn has_affinity(&self, request: &http::request::Parts) -> bool {
-        self.browser.split(request.uri.path()).is_some_and(|split| split.is_archive())
+        self.browser.split(request.uri.path()).is_some_and(|split| split.has_affinity(request.uri.query()))
     }
 
     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {

@@ -6,6 +6,8 @@
 //!
 //! Invariant: while requests wait, no client holds all permits. A rejected client gets a retry time, estimated from
 //! recent run times and its own queue length.
+//!
+//! An idle program may stay alive on a permit that nobody needs. It delays no request, and lowers no client's priority.
 
 use std::{
     collections::BTreeMap,
@@ -50,6 +52,8 @@ struct QueueState {
     taken: BTreeMap<u64, (Requester, Instant)>,
     /// Waiting requests, in order of arrival.
     waiting: BTreeMap<u64, (Requester, oneshot::Sender<Priority>)>,
+    /// The idle programs, oldest first. Dropping a sender tells its program to end.
+    idle: BTreeMap<u64, oneshot::Sender<()>>,
     next: u64,
     /// The moving average of how long a permit is held.
     average: Option<Duration>,
@@ -106,10 +110,28 @@ impl FairQueue {
     }
 }
 
+#[cfg(feature = "git")]
+impl Permit {
+    /// Releases the permit of a program that stays alive, and waits until another program needs its place. Cancel safe.
+    pub(crate) async fn idle(self) {
+        let (keep, revoked) = oneshot::channel();
+        let queue = self.queue.clone();
+        let place = Self { queue, number: self.number };
+        drop(self);
+        {
+            let mut state = place.queue.state();
+            state.idle.insert(place.number, keep);
+            state.dispatch();
+        }
+        let _ = revoked.await;
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.queue.state();
         state.waiting.remove(&self.number);
+        state.idle.remove(&self.number);
         if let Some((_, began)) = state.taken.remove(&self.number) {
             state.average = Some(averaged(state.average, began.elapsed()));
         }
@@ -118,16 +140,19 @@ impl Drop for Permit {
 }
 
 impl QueueState {
-    /// Grants free permits to waiting requests.
+    /// Grants free permits to waiting requests, and ends the idle programs that no longer fit.
     fn dispatch(&mut self) {
         while self.taken.len() < self.concurrency {
             let taken = self.taken.values().map(|(requester, _)| requester);
             let waiting = self.waiting.iter().map(|(number, (requester, _))| (*number, requester));
-            let Some((number, priority)) = next(self.concurrency, taken, waiting) else { return };
-            let Some((requester, give)) = self.waiting.remove(&number) else { return };
+            let Some((number, priority)) = next(self.concurrency, taken, waiting) else { break };
+            let Some((requester, give)) = self.waiting.remove(&number) else { break };
             // A cancelled request releases its permit when it is dropped.
             let _ = give.send(priority);
             self.taken.insert(number, (requester, Instant::now()));
+        }
+        while self.taken.len() + self.idle.len() > self.concurrency {
+            self.idle.pop_first();
         }
     }
 
@@ -231,6 +256,20 @@ mod tests {
         assert_eq!(next(&[requester("a", "2"), requester("b", "1"), requester("c", "1")]), (2, Priority::Normal));
         assert_eq!(next(&[requester("a", "2"), requester("b", "1"), requester("b", "1")]), (1, Priority::Low));
         assert_eq!(next(&[requester("a", "1"), requester("a", "2")]), (1, Priority::Low));
+    }
+
+    #[cfg(feature = "git")]
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_program_delays_nobody_and_ends_when_its_place_is_needed() {
+        let queue = FairQueue::new(2);
+        let (permit, _) = queue.take(requester("a", "1")).await.unwrap();
+        let mut idle = Box::pin(permit.idle());
+        assert!(futures::poll!(&mut idle).is_pending());
+        let (_first, priority) = queue.take(requester("a", "1")).await.unwrap();
+        assert_eq!(priority, Priority::Normal);
+        assert!(futures::poll!(&mut idle).is_pending());
+        let _second = queue.take(requester("b", "1")).await.unwrap();
+        assert!(futures::poll!(&mut idle).is_ready());
     }
 
     #[tokio::test(start_paused = true)]

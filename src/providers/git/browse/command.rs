@@ -43,10 +43,10 @@ use crate::{
     },
 };
 
-/// The time limit of a log, diff, blame or search.
+/// The time limit of a log, diff, blame or search, for each page.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit for output that is read into memory.
-const OUTPUT_BYTES_MAX: u64 = 16 << 20;
+pub(super) const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// The chunk size of streamed responses.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
@@ -139,10 +139,16 @@ impl Runner {
         let reading = self.readers.enter(&requester.key_dir);
         let Running { process, stdout, stderr, .. } = self.program.start_for(&run.at_priority(priority), heartbeat)?;
         let stderr = AbortOnDropHandle::new(tokio::spawn(tail(stderr)));
-        Ok((
-            Job { process, stderr, _permit: permit, _reading: reading, _scratch: scratch },
-            BufReader::with_capacity(CHUNK_BYTES, stdout),
-        ))
+        let job = Job {
+            process: Some(process),
+            stderr,
+            permit: Some(permit),
+            queue: self.queue.clone(),
+            requester: requester.clone(),
+            _reading: reading,
+            _scratch: scratch,
+        };
+        Ok((job, BufReader::with_capacity(CHUNK_BYTES, stdout)))
     }
 
     /// Runs git to completion, and returns its output. Cancel safe.
@@ -152,7 +158,7 @@ impl Runner {
         heartbeat: Option<&Heartbeat>,
         command: Command,
     ) -> Result<Bytes> {
-        let (job, stdout) = self.start(requester, heartbeat, command).await?;
+        let (mut job, stdout) = self.start(requester, heartbeat, command).await?;
         let read = async {
             let mut output = Vec::new();
             if stdout.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut output).await? as u64 > OUTPUT_BYTES_MAX {
@@ -190,20 +196,49 @@ fn create_git_dir(durable: &Durable, path: &Path, format: Format, attributes: &s
 
 /// A running command. Dropping it kills git, and then releases the permit.
 pub(super) struct Job {
-    process: Box<dyn Process>,
+    /// `None` once it has ended.
+    process: Option<Box<dyn Process>>,
     stderr: AbortOnDropHandle<String>,
-    _permit: Permit,
+    permit: Option<Permit>,
+    queue: FairQueue,
+    requester: Requester,
     _reading: ReadGuard,
     _scratch: Option<StagingDir>,
 }
 
 impl Job {
+    /// Gives up the permit until `resume` completes, and then waits for another. Returns `false` if git should be stopped
+    /// instead, because `limit` has passed or another program needs its place.
+    pub(super) async fn pause(&mut self, limit: Duration, resume: impl Future<Output = ()>) -> Result<bool> {
+        let Some(permit) = self.permit.take() else { return Ok(false) };
+        let is_resumed = tokio::select! {
+            biased;
+            () = resume => true,
+            _ = timeout(limit, permit.idle()) => false,
+        };
+        if is_resumed {
+            let (permit, _) = self.queue.take(self.requester.clone()).await?;
+            self.permit = Some(permit);
+        }
+        Ok(is_resumed)
+    }
+
+    /// Kills git. Fails if it has reported an error, because its output so far may then be incomplete.
+    pub(super) async fn stop(&mut self) -> Result<()> {
+        if self.process.take().is_none() {
+            return Ok(());
+        }
+        let stderr = timeout(TIMEOUT, &mut self.stderr).await.map_err(|_| timed_out())?.unwrap_or_default();
+        if has_error(&stderr) { Err(BrowseError::suspect(format!("git failed: {}", stderr.trim()))) } else { Ok(()) }
+    }
+
     /// Waits for git to exit, and classifies a failure. Clients never see messages that could name a local path.
-    pub(super) async fn finish(mut self) -> Result<()> {
-        let status = self.process.wait().await?;
-        let stderr = self.stderr.await.unwrap_or_default();
-        // `grep` and `merge-base` exit with 1 if they find nothing. `grep` continues after an unreadable object.
-        if matches!(status.code(), Some(0 | 1)) && !stderr.lines().any(|line| line.starts_with("error: ")) {
+    pub(super) async fn finish(&mut self) -> Result<()> {
+        let Some(mut process) = self.process.take() else { return Ok(()) };
+        let status = process.wait().await?;
+        let stderr = (&mut self.stderr).await.unwrap_or_default();
+        // `grep` and `merge-base` exit with 1 if they find nothing.
+        if matches!(status.code(), Some(0 | 1)) && !has_error(&stderr) {
             return Ok(());
         }
         let reason = format!("git failed with {status}: {}", stderr.trim());
@@ -220,8 +255,13 @@ impl Job {
     }
 }
 
+/// Returns whether git has reported an error. `grep` and `blame` continue after an unreadable object.
+fn has_error(stderr: &str) -> bool {
+    stderr.lines().any(|line| line.starts_with("error: "))
+}
+
 pub(super) fn timed_out() -> BrowseError {
-    exceeded(&format!("the time limit of {TIMEOUT:?}"))
+    BrowseError::TimedOut(TIMEOUT)
 }
 
 fn exceeded(limit: &str) -> BrowseError {

@@ -1,12 +1,12 @@
 //! Why a request fails, and its problem document (RFC 9457). Pure.
 
-use std::{io, process::ExitStatus};
+use std::{io, process::ExitStatus, time::Duration};
 
 use http::{HeaderValue, Response, StatusCode, header};
 
 use crate::{
     provider::{AtLeast, Body, SECOND_OPINION, ServeError, full, problem::Problem},
-    providers::git::protocol::object::ObjectId,
+    providers::git::{protocol::object::ObjectId, serve::pack_cache::clone_error},
 };
 
 pub(super) type Result<T, E = BrowseError> = std::result::Result<T, E>;
@@ -28,9 +28,11 @@ pub(crate) enum BrowseError {
     MissingCommit(ObjectId),
     #[error("{0}")]
     NoPath(String),
-    /// The request needs too much time, memory or output. A retry does not help.
+    /// The request needs too much memory or output. A retry does not help.
     #[error("{0}")]
     Limit(String),
+    #[error("git exceeded the time limit of {0:?}; request fewer paths, lines or commits, or clone the repository")]
+    TimedOut(Duration),
     /// git ended without a message, as it does when a signal kills it.
     #[error("git crashed with {0}")]
     Crashed(ExitStatus),
@@ -59,7 +61,9 @@ impl BrowseError {
             Self::NoRoute => (StatusCode::NOT_FOUND, "unknown-operation", "No such endpoint"),
             Self::NoRevision(_) | Self::MissingCommit(_) => (StatusCode::NOT_FOUND, "no-revision", "No such revision"),
             Self::NoPath(_) => (StatusCode::NOT_FOUND, "no-path", "No such file or directory"),
-            Self::Limit(_) => (StatusCode::UNPROCESSABLE_ENTITY, "limit-exceeded", "The request exceeds a limit"),
+            Self::Limit(_) | Self::TimedOut(_) => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "limit-exceeded", "The request exceeds a limit")
+            }
         };
         let problem = Problem {
             kind: format!("urn:datad-gossip:problem:{name}"),
@@ -79,6 +83,23 @@ impl BrowseError {
             _ => None,
         });
         Ok(response)
+    }
+}
+
+impl Clone for BrowseError {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Invalid(reason) => Self::Invalid(reason.clone()),
+            Self::Method => Self::Method,
+            Self::NoRoute => Self::NoRoute,
+            Self::NoRevision(reason) => Self::NoRevision(reason.clone()),
+            Self::MissingCommit(id) => Self::MissingCommit(*id),
+            Self::NoPath(reason) => Self::NoPath(reason.clone()),
+            Self::Limit(reason) => Self::Limit(reason.clone()),
+            Self::TimedOut(limit) => Self::TimedOut(*limit),
+            Self::Crashed(status) => Self::Crashed(*status),
+            Self::Serve(error) => Self::Serve(clone_error(error)),
+        }
     }
 }
 

@@ -1,24 +1,21 @@
 //! `grep/REV?q=`: a text search, streamed as JSON lines. The last line says whether the result is complete.
 //!
-//! A task reads git's output, so that the time limit also applies while a client is not reading.
+//! An item is a match with its context. Lines that an earlier match has already shown are its `extra`, which a page shows only
+//! for its first match.
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::Response;
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, BufReader},
-    sync::mpsc,
-    time::timeout,
-};
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::task::AbortOnDropHandle;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::{
-    command::{CHUNK_BYTES, Command, Job, TIMEOUT, timed_out},
+    command::{CHUNK_BYTES, Command, Job},
     error::{BrowseError, Result},
-    query::Query,
+    pages::{Item, Items, List, Page, Plan},
+    query::{Query, encode},
     repo::{Repo, streamed},
     response::{PAGE_BYTES_MAX, file_path, json_line, text, typed},
 };
@@ -31,14 +28,11 @@ use crate::{
         process::tools::Output,
         protocol::object::{ObjectId, number, split_once},
     },
-    util::body::guarded,
 };
 
 const CONTEXT_LINES_MAX: usize = 20;
 /// Longer lines are truncated.
 const LINE_BYTES_MAX: usize = 2_000;
-/// The records that are buffered for a slow client.
-const BUFFERED_RECORDS: usize = 64;
 
 pub(super) struct Options {
     pattern: Vec<u8>,
@@ -90,91 +84,187 @@ impl Options {
 }
 
 pub(super) async fn respond(repo: &Arc<Repo>, commit: ObjectId, options: Options) -> Result<Response<Body>> {
-    let (job, stdout) = repo.start(options.command(commit)).await?;
-    let (records, mut receiver) = mpsc::channel(BUFFERED_RECORDS);
-    let search = Search { repo: repo.clone(), commit, options, records, matches: 0, bytes: 0 };
-    let task = AbortOnDropHandle::new(tokio::spawn(search.run(job, stdout)));
+    let Options { skip, limit, .. } = options;
+    let page = Page::new(repo, Arc::new(Search { commit, options }), skip..skip + limit, limit);
+    let mut records = Records { repo: repo.clone(), commit, page, has_ended: false };
     // Until the first record is sent, an error can still set the status or fail over.
-    let first = receiver.recv().await.transpose()?;
-    let records = streamed(stream::iter(first.map(Ok)).chain(ReceiverStream::new(receiver)));
-    Ok(typed(Response::new(guarded(records, task)), "application/x-ndjson"))
+    let first = records.next().await?;
+    let rest =
+        stream::try_unfold(
+            records,
+            |mut records| async move { Ok(records.next().await?.map(|lines| (lines, records))) },
+        );
+    Ok(typed(Response::new(streamed(stream::iter(first.map(Ok)).chain(rest))), "application/x-ndjson"))
+}
+
+/// The body of a response.
+struct Records {
+    repo: Arc<Repo>,
+    commit: ObjectId,
+    page: Page,
+    has_ended: bool,
+}
+
+impl Records {
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let mut lines = Vec::new();
+        let mut is_first = self.page.count() == 0;
+        let mut append = |item: Item<&[u8]>| {
+            if std::mem::take(&mut is_first) {
+                lines.extend_from_slice(item.extra);
+            }
+            lines.extend_from_slice(item.json);
+        };
+        let result = self.page.read(&mut append).await;
+        let matches = self.page.count();
+        let truncated = match result {
+            Ok(()) if !self.page.is_read() => return Ok(Some(lines.into())),
+            Ok(()) => self.page.following().map(|_| Truncation::Limit),
+            // The status has been sent, so only the last record can report these.
+            Err(BrowseError::TimedOut(_)) if matches > 0 => Some(Truncation::Timeout),
+            Err(BrowseError::Limit(_)) if matches > 0 => Some(Truncation::Memory),
+            Err(error) => return Err(error),
+        };
+        // Another page would run out of memory at the same file.
+        let next = self.page.following().filter(|_| truncated != Some(Truncation::Memory));
+        let next = next.map(|skip| self.repo.link(&format!("grep/{}", self.commit), &[("skip", skip.to_string())]));
+        put(&mut lines, &GrepRecord::End { commit: self.commit.to_string(), matches, truncated, next });
+        self.has_ended = true;
+        Ok(Some(lines.into()))
+    }
 }
 
 struct Search {
-    repo: Arc<Repo>,
     commit: ObjectId,
     options: Options,
-    records: mpsc::Sender<Result<Bytes>>,
-    /// The matches and bytes that were sent.
-    matches: usize,
-    bytes: usize,
 }
 
-impl Search {
-    async fn run(mut self, job: Job, stdout: BufReader<Output>) {
-        let truncated = match timeout(TIMEOUT, self.send_page(job, stdout)).await {
-            // The status has been sent, so only the last record can report it.
-            Ok(Err(BrowseError::Limit(_))) if self.matches > 0 => Ok(Some(Truncation::Memory)),
-            Ok(has_more) => has_more.map(|has_more| has_more.then_some(Truncation::Limit)),
-            Err(_) if self.matches == 0 => Err(timed_out()),
-            Err(_) => Ok(Some(Truncation::Timeout)),
-        };
-        let Self { repo, commit, options, records, matches, .. } = self;
-        let end = truncated.map(|truncated| {
-            // Another page would run out of memory at the same file.
-            let next = truncated
-                .filter(|reason| *reason != Truncation::Memory)
-                .map(|_| repo.link(&format!("grep/{commit}"), &[("skip", (options.skip + matches).to_string())]));
-            json_line(&GrepRecord::End { commit: commit.to_string(), matches, truncated, next })
-        });
-        let _ = records.send(end).await;
+#[async_trait]
+impl List for Search {
+    fn name(&self) -> String {
+        let Options { pattern, is_regex, ignore_case, paths, context, skip: _, limit: _ } = &self.options;
+        let paths = encode(&paths.join(&0));
+        format!("grep {} {} {is_regex} {ignore_case} {context} {paths}", self.commit, encode(pattern))
     }
 
-    /// Sends the matches of this page with their context. Returns whether more follow.
-    async fn send_page(&mut self, job: Job, mut stdout: BufReader<Output>) -> Result<bool> {
-        let Options { context, mut skip, limit, .. } = self.options;
-        let is_near =
-            |(path, at): &(FilePath, usize), line: &GrepLine| *path == line.path && at.abs_diff(line.line) <= context;
-        // Context waits here until it is known to belong to a match on this page.
-        let mut before = VecDeque::new();
-        let mut last_match = None;
-        while let Some(line) = read_line(&mut stdout).await? {
-            match line.column {
-                None if last_match.as_ref().is_some_and(|last| is_near(last, &line)) => {
-                    self.send(GrepRecord::Context(line)).await
-                }
-                None => {
-                    before.push_back(line);
-                    before.drain(..before.len().saturating_sub(context));
-                }
-                Some(_) if skip > 0 => skip -= 1,
-                Some(_) if self.matches == limit || self.bytes >= PAGE_BYTES_MAX => return Ok(true),
-                Some(_) => {
-                    let position = last_match.insert((line.path.clone(), line.line));
-                    before.retain(|earlier| is_near(position, earlier));
-                    while let Some(earlier) = before.pop_front() {
-                        self.send(GrepRecord::Context(earlier)).await;
-                    }
-                    self.send(GrepRecord::Match(line)).await;
-                    self.matches += 1;
-                }
+    fn page_bytes_max(&self) -> usize {
+        PAGE_BYTES_MAX
+    }
+
+    fn plan(&self, page: Range<usize>, is_sequel: bool) -> Plan {
+        Plan::search(page, PAGE_BYTES_MAX, is_sequel)
+    }
+
+    async fn start(&self, repo: &Arc<Repo>, plan: &Plan) -> Result<Box<dyn Items>> {
+        let (job, stdout) = repo.start(self.options.command(self.commit)).await?;
+        let grouper = Grouper { context: self.options.context, skip: plan.items.start, ..Grouper::default() };
+        Ok(Box::new(SearchOutput { job, stdout, is_regex: self.options.is_regex, grouper, failure: None }))
+    }
+}
+
+struct SearchOutput {
+    job: Job,
+    stdout: BufReader<Output>,
+    is_regex: bool,
+    grouper: Grouper,
+    /// What follows the item that was returned last.
+    failure: Option<BrowseError>,
+}
+
+#[async_trait]
+impl Items for SearchOutput {
+    async fn next(&mut self, _wanted: usize) -> Result<Option<Item>> {
+        if let Some(error) = &self.failure {
+            return Err(error.clone());
+        }
+        while let Some(line) = read_line(&mut self.stdout).await? {
+            if let Some(item) = self.grouper.push(line) {
+                return Ok(Some(item));
             }
         }
-        match job.finish().await {
+        let last = self.grouper.open.take();
+        let error = match self.job.finish().await {
+            Ok(()) => return Ok(last.map(|item| Item { is_last: true, ..item })),
             // The C library's matcher overflows its stack on some patterns, and would do so at every holder.
-            Err(BrowseError::Crashed(_)) if self.options.is_regex => {
-                Err(BrowseError::Limit("git crashed on this regular expression; use a simpler one".to_owned()))
+            Err(BrowseError::Crashed(_)) if self.is_regex => {
+                BrowseError::Limit("git crashed on this regular expression; use a simpler one".to_owned())
             }
-            result => result.map(|()| false),
+            Err(error) => error,
+        };
+        if last.is_none() {
+            return Err(error);
+        }
+        self.failure = Some(error);
+        Ok(last)
+    }
+
+    fn job(&mut self) -> Option<&mut Job> {
+        Some(&mut self.job)
+    }
+}
+
+/// Groups git's lines into items.
+#[derive(Default)]
+struct Grouper {
+    context: usize,
+    /// The number of matches before the first item.
+    skip: usize,
+    /// The latest lines of context, and whether an item has each.
+    recent: VecDeque<(GrepLine, bool)>,
+    /// The path and line of the latest match.
+    latest: Option<(FilePath, usize)>,
+    /// The item of that match, unless it is skipped.
+    open: Option<Item>,
+}
+
+impl Grouper {
+    /// Returns the previous item if `line` starts another.
+    fn push(&mut self, line: GrepLine) -> Option<Item> {
+        if line.column.is_none() {
+            self.push_context(line);
+            return None;
+        }
+        self.latest = Some((line.path.clone(), line.line));
+        let mut item = Item::<Vec<u8>>::default();
+        for index in 0..self.recent.len() {
+            if self.is_near_latest(&self.recent[index].0) {
+                let (earlier, is_shown) = &mut self.recent[index];
+                let lines = if *is_shown { &mut item.extra } else { &mut item.json };
+                *is_shown = true;
+                if self.skip == 0 {
+                    put(lines, &GrepRecord::Context(earlier.clone()));
+                }
+            }
+        }
+        if self.skip > 0 {
+            self.skip -= 1;
+            return None;
+        }
+        put(&mut item.json, &GrepRecord::Match(line));
+        self.open.replace(item)
+    }
+
+    fn push_context(&mut self, line: GrepLine) {
+        let is_shown = self.is_near_latest(&line);
+        if is_shown && let Some(item) = &mut self.open {
+            put(&mut item.json, &GrepRecord::Context(line.clone()));
+        }
+        self.recent.push_back((line, is_shown));
+        if self.recent.len() > self.context {
+            self.recent.pop_front();
         }
     }
 
-    async fn send(&mut self, record: GrepRecord) {
-        let line = json_line(&record);
-        self.bytes += line.len();
-        // If the client has left, this task is being aborted.
-        let _ = self.records.send(Ok(line)).await;
+    fn is_near_latest(&self, line: &GrepLine) -> bool {
+        self.latest.as_ref().is_some_and(|(path, at)| *path == line.path && at.abs_diff(line.line) <= self.context)
     }
+}
+
+fn put(lines: &mut Vec<u8>, record: &GrepRecord) {
+    lines.extend_from_slice(&json_line(record));
 }
 
 /// Reads `COMMIT:PATH\0LINE\0COLUMN\0TEXT\n`. A separator line may precede the commit. Context has no column, and

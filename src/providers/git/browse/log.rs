@@ -1,19 +1,30 @@
 //! `commit/REV` and `commits/REV`: one commit, and the log.
 
+use std::{collections::VecDeque, ops::Range, sync::Arc};
+
+use async_trait::async_trait;
 use bytes::Bytes;
 use http::Response;
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{
-    command::Command,
+    command::{Command, Job},
     error::{BrowseError, Result},
+    pages::{Item, Items, List, Page, Plan},
     query::{Query, encode},
     repo::{Location, Repo},
-    response::{PAGE_BYTES_MAX, date, json, text},
+    response::{PAGE_BYTES_MAX, date, json, json_page, text, to_json},
 };
 use crate::{
     provider::repository::{Commit, Commits, Signature},
-    providers::git::protocol::object::{ObjectId, headers, message, split_once},
+    providers::git::{
+        process::tools::Output,
+        protocol::object::{ObjectId, headers, message, split_once},
+    },
 };
+
+/// The number of commits that are read in one exchange with git.
+const BATCH_MAX: usize = 100;
 
 pub(super) struct Options {
     paths: Vec<Vec<u8>>,
@@ -39,7 +50,7 @@ pub(super) async fn commit(repo: &Repo, id: ObjectId) -> Result<Response<Bytes>>
 
 /// Lists the commits that `at` reaches and `base` does not.
 pub(super) async fn page(
-    repo: &Repo,
+    repo: &Arc<Repo>,
     at: Location,
     base: Option<ObjectId>,
     options: Options,
@@ -50,28 +61,120 @@ pub(super) async fn page(
     if follow && paths.len() != 1 {
         return Err(BrowseError::Invalid("`follow` needs exactly one path".to_owned()));
     }
-    // git would miss a rename in a commit that it skips.
-    let (command, dropped): (&[&str], _) =
-        if follow { (&["log", "--follow", "--format=%H"], skip) } else { (&["rev-list"], 0) };
-    let mut arguments = Vec::from_iter(command.iter().map(ToString::to_string));
-    arguments.extend([format!("--skip={}", skip - dropped), format!("--max-count={}", dropped + limit + 1)]);
-    arguments.extend(base.map(|base| format!("^{base}")));
-    let output = repo.output(Command::new(arguments, at.commit).paths(&paths)).await?;
-    let ids: Vec<_> = output.split(|byte| *byte == b'\n').filter_map(ObjectId::parse).skip(dropped).collect();
+    let log = Log { commit: at.commit, base, paths, follow };
+    let mut page = Page::new(repo, Arc::new(log), skip..skip + limit, limit);
     let mut commits = Vec::new();
-    let mut bytes = 0;
-    for info in repo.infos(&ids).await? {
-        if commits.len() == limit || bytes >= PAGE_BYTES_MAX as u64 {
-            break;
-        }
-        bytes += info.size;
-        commits.push(parse_commit(info.id, &repo.content(info.id).await?));
+    page.join_into(&mut commits).await?;
+    let next = page.following().map(|skip| {
+        let mut changed = vec![("skip", skip.to_string())];
+        changed.extend(base.map(|base| ("base", base.to_string())));
+        repo.link(&route, &changed)
+    });
+    let outline = Commits { commit: at.commit.to_string(), commits: Vec::new(), next };
+    Ok(json_page(&outline, &commits, outline.next.as_deref()))
+}
+
+struct Log {
+    commit: ObjectId,
+    base: Option<ObjectId>,
+    paths: Vec<Vec<u8>>,
+    follow: bool,
+}
+
+#[async_trait]
+impl List for Log {
+    fn name(&self) -> String {
+        let Self { commit, base, paths, follow } = self;
+        let base = base.map(|base| base.to_string()).unwrap_or_default();
+        format!("log {base}..{commit} {follow} {}", encode(&paths.join(&0)))
     }
-    let mut changed = vec![("skip", (skip + commits.len()).to_string())];
-    changed.extend(base.map(|base| ("base", base.to_string())));
-    let next = (commits.len() < ids.len()).then(|| repo.link(&route, &changed));
-    let log = Commits { commit: at.commit.to_string(), commits, next };
-    Ok(json(&log, log.next.as_deref()))
+
+    fn page_bytes_max(&self) -> usize {
+        PAGE_BYTES_MAX
+    }
+
+    fn plan(&self, page: Range<usize>, is_sequel: bool) -> Plan {
+        Plan::search(page, PAGE_BYTES_MAX, is_sequel)
+    }
+
+    async fn start(&self, repo: &Arc<Repo>, plan: &Plan) -> Result<Box<dyn Items>> {
+        // git would miss a rename in a commit that it skips.
+        let (command, dropped): (&[&str], _) =
+            if self.follow { (&["log", "--follow", "--format=%H"], plan.items.start) } else { (&["rev-list"], 0) };
+        let mut arguments = Vec::from_iter(command.iter().map(ToString::to_string));
+        arguments.push(format!("--skip={}", plan.items.start - dropped));
+        if !plan.waits {
+            arguments.push(format!("--max-count={}", dropped + plan.items.len() + 1));
+        }
+        arguments.extend(self.base.map(|base| format!("^{base}")));
+        let (job, stdout) = repo.start(Command::new(arguments, self.commit).paths(&self.paths)).await?;
+        let repo = repo.clone();
+        Ok(Box::new(LogOutput { repo, job, stdout, dropped, ids: VecDeque::new(), commits: VecDeque::new() }))
+    }
+}
+
+struct LogOutput {
+    repo: Arc<Repo>,
+    job: Job,
+    stdout: BufReader<Output>,
+    /// The number of ids that git prints before the first item.
+    dropped: usize,
+    /// The ids that follow `commits`. There is at least one, unless git has ended.
+    ids: VecDeque<ObjectId>,
+    commits: VecDeque<Vec<u8>>,
+}
+
+#[async_trait]
+impl Items for LogOutput {
+    async fn next(&mut self, wanted: usize) -> Result<Option<Item>> {
+        if self.commits.is_empty() {
+            let count = wanted.min(BATCH_MAX);
+            self.read_ids(count + 1).await?;
+            self.read_commits(count).await?;
+        }
+        let Some(json) = self.commits.pop_front() else { return Ok(None) };
+        Ok(Some(Item { json, extra: Vec::new(), is_last: self.commits.is_empty() && self.ids.is_empty() }))
+    }
+
+    fn job(&mut self) -> Option<&mut Job> {
+        Some(&mut self.job)
+    }
+}
+
+impl LogOutput {
+    async fn read_ids(&mut self, count: usize) -> Result<()> {
+        let mut line = Vec::new();
+        while self.ids.len() < count {
+            line.clear();
+            if self.stdout.read_until(b'\n', &mut line).await? == 0 {
+                return self.job.finish().await;
+            }
+            match line.strip_suffix(b"\n").and_then(ObjectId::parse) {
+                Some(_) if self.dropped > 0 => self.dropped -= 1,
+                id => self.ids.extend(id),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads up to `count` commits, and fewer if they fill a page.
+    async fn read_commits(&mut self, count: usize) -> Result<()> {
+        let ids = Vec::from_iter(self.ids.iter().copied().take(count));
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        for info in self.repo.infos(&ids).await? {
+            if bytes >= PAGE_BYTES_MAX as u64 {
+                break;
+            }
+            bytes += info.size;
+            batch.push(info);
+        }
+        for (info, content) in batch.iter().zip(self.repo.contents(&batch).await?) {
+            self.commits.push_back(to_json(&parse_commit(info.id, &content)));
+        }
+        self.ids.drain(..batch.len());
+        Ok(())
+    }
 }
 
 /// Parses a commit. Malformed fields, which old repositories have, come out empty.

@@ -2,8 +2,10 @@
 //!
 //! ```text
 //!   URL --> route --> commit ids --> raw, tree, commit            pooled `git cat-file`
-//!                                --> commits, merge-base, grep    one git process
-//!                                --> archive, diff, blame         one git process, shared through the pack cache
+//!                                --> merge-base                   one git process
+//!                                --> archive, diff                one git process, shared through the pack cache
+//!                                --> JSON diff, commits,          the same, also between pages
+//!                                    blame, grep
 //! ```
 //!
 //! The node resolves revisions itself, so git receives only object ids, and paths after `--`.
@@ -16,6 +18,8 @@
 //! | `serve` | resolving revisions, dispatch and common headers |
 //! | `repo` | one request's access to a mirror |
 //! | `command` | running git in isolation, within limits |
+//! | `pages` | sharing git between the pages of a list |
+//! | `changes` | the files of a diff as such a list |
 //! | `raw`, `tree`, `log`, `diff`, `blame`, `grep`, `archive` | the routes |
 //!
 //! - **The node resolves revisions itself** (`providers/git/browse/`). Log, diff, blame, grep and archive run in an
@@ -26,11 +30,13 @@
 
 mod archive;
 mod blame;
+mod changes;
 mod command;
 mod diff;
 mod error;
 mod grep;
 mod log;
+mod pages;
 mod query;
 mod raw;
 mod refs;

@@ -75,7 +75,7 @@ async fn large(repo: &Arc<Repo>, blob: ObjectInfo, etag: ETag) -> Result<Respons
 async fn unpack(repo: Arc<Repo>, blob: ObjectInfo) -> Result<Response<Body>> {
     let running = repo.start(Command::new(["cat-file", "blob"], blob.id)).await?;
     Ok(Response::new(streamed(stream::try_unfold(Some(running), |running| async move {
-        let Some((job, mut stdout)) = running else { return Ok(None) };
+        let Some((mut job, mut stdout)) = running else { return Ok(None) };
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         (&mut stdout).take(CHUNK_BYTES as u64).read_to_end(&mut chunk).await?;
         let running =

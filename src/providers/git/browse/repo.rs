@@ -1,6 +1,6 @@
 //! One request's access to a mirror: its objects, git commands, and shared responses.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{future::ready, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use futures::{FutureExt, Stream, TryStreamExt, stream};
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     key::Key,
-    provider::{Body, CLIENT, body, heartbeat::Heartbeat},
+    provider::{Body, CLIENT, body, full, heartbeat::Heartbeat},
     providers::{
         git::{
             mirror::{objects::Objects, store::Mirrors},
@@ -31,6 +31,8 @@ use crate::{
 
 /// The longest chain of tags that is followed.
 const TAG_DEPTH_MAX: usize = 16;
+/// A larger page waits for slow clients on disk.
+const IN_MEMORY_PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A mirror and a request. It borrows nothing, because a shared response can outlive the request that started it.
 pub(super) struct Repo {
@@ -117,15 +119,16 @@ impl Repo {
 
     /// Reads an object that the mirror must have.
     pub(super) async fn content(&self, id: ObjectId) -> Result<Bytes> {
-        let ObjectInfo { kind, size, .. } = self.infos(&[id]).await?[0];
-        if size > OBJECT_BYTES_MAX {
-            return Err(BrowseError::Limit(format!(
-                "the {} {id} is larger than {} MiB",
-                kind.name(),
-                OBJECT_BYTES_MAX >> 20
-            )));
-        }
+        check_size(&self.infos(&[id]).await?[0])?;
         self.objects.content(&self.requester.key_dir, id).await?.ok_or_else(|| unreadable(id))
+    }
+
+    /// Reads several objects in one exchange with git. The caller limits their total size.
+    pub(super) async fn contents(&self, infos: &[ObjectInfo]) -> Result<Vec<Bytes>> {
+        infos.iter().try_for_each(check_size)?;
+        let ids = Vec::from_iter(infos.iter().map(|info| info.id));
+        let contents = self.objects.contents(&self.requester.key_dir, &ids).await?;
+        contents.into_iter().zip(ids).map(|(content, id)| content.ok_or_else(|| unreadable(id))).collect()
     }
 
     /// Returns the id in a header of a commit or a tag.
@@ -166,6 +169,22 @@ impl Repo {
         )
     }
 
+    /// Like [`Self::share`], but starts nothing.
+    pub(super) fn shared(&self, name: &str) -> Option<Reader> {
+        let priority = || self.runner.queue.priority_of(self.requester.client.as_ref());
+        self.cache.existing(&CacheKey::immutable(&self.requester.key_dir, name), priority, self.heartbeat())
+    }
+
+    /// Sends a page of `route`.
+    pub(super) async fn send_page(&self, route: &str, page: Response<Bytes>) -> Result<Response<Body>> {
+        if page.body().len() <= IN_MEMORY_PAGE_BYTES_MAX {
+            return Ok(sized(page).map(full));
+        }
+        // A page that ran out of time is shorter than it will be when it is requested again.
+        let name = format!("{} {}", self.link(route, &[]), page.body().len());
+        Ok(self.share(&name, ready(Ok(chunked(page)))).response().await?)
+    }
+
     /// Shares the response to `route` with this request's query. A large one waits for slow clients on disk.
     pub(super) async fn share_page(
         &self,
@@ -181,11 +200,27 @@ pub(super) fn streamed(chunks: impl Stream<Item = Result<Bytes>> + Send + 'stati
     body(StreamBody::new(chunks.map_ok(Frame::data)))
 }
 
+fn sized(mut response: Response<Bytes>) -> Response<Bytes> {
+    let length = ContentLength(response.body().len() as u64);
+    response.headers_mut().typed_insert(length);
+    response
+}
+
 fn chunked(response: Response<Bytes>) -> Response<Body> {
-    let (mut head, content) = response.into_parts();
-    head.headers.typed_insert(ContentLength(content.len() as u64));
+    let (head, content) = sized(response).into_parts();
     let chunks: Vec<_> = content.chunks(CHUNK_BYTES).map(|chunk| Ok(content.slice_ref(chunk))).collect();
     Response::from_parts(head, streamed(stream::iter(chunks)))
+}
+
+fn check_size(ObjectInfo { kind, size, id }: &ObjectInfo) -> Result<()> {
+    if *size > OBJECT_BYTES_MAX {
+        return Err(BrowseError::Limit(format!(
+            "the {} {id} is larger than {} MiB",
+            kind.name(),
+            OBJECT_BYTES_MAX >> 20
+        )));
+    }
+    Ok(())
 }
 
 fn unreadable(id: ObjectId) -> BrowseError {

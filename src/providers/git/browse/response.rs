@@ -25,16 +25,31 @@ pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
 
 /// Builds a JSON response, with a `Link` header if there is a next page.
 pub(super) fn json(document: &impl Serialize, next: Option<&str>) -> Response<Bytes> {
-    let mut response = typed(Response::new(json_line(document)), "application/json");
+    json_response(json_line(document), next)
+}
+
+/// Like [`json`], with `items` inserted into the first array of `document`, which must be empty.
+pub(super) fn json_page(document: &impl Serialize, items: &[u8], next: Option<&str>) -> Response<Bytes> {
+    let outline = json_line(document);
+    let (before, after) = outline.split_at(memchr::memchr(b']', &outline).expect("a page has an array"));
+    json_response([before, items, after].concat().into(), next)
+}
+
+fn json_response(content: Bytes, next: Option<&str>) -> Response<Bytes> {
+    let mut response = typed(Response::new(content), "application/json");
     let link = next.and_then(|url| header_value(&format!("<{url}>; rel=\"next\"")).ok());
     response.headers_mut().extend(link.map(|link| (header::LINK, link)));
     response
 }
 
 pub(super) fn json_line(document: &impl Serialize) -> Bytes {
-    let mut bytes = serde_json::to_vec(document).expect("documents have only string keys");
+    let mut bytes = to_json(document);
     bytes.push(b'\n');
     bytes.into()
+}
+
+pub(super) fn to_json(document: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(document).expect("documents have only string keys")
 }
 
 /// Sets the media type of a successful response.
@@ -95,6 +110,10 @@ pub(super) fn date(seconds: &[u8], zone: &[u8]) -> Option<String> {
     let sign = if zone < 0 { '-' } else { '+' };
     let local =
         OffsetDateTime::from_unix_timestamp(number::<i64>(seconds)?.checked_add(hours * 3_600 + minutes * 60)?).ok()?;
+    // The feature `time/large-dates` accepts more digits.
+    if local.year().abs() > 9_999 {
+        return None;
+    }
     let (hour, minute, second) = local.to_hms();
     Some(format!("{}T{hour:02}:{minute:02}:{second:02}{sign}{:02}:{:02}", local.date(), hours.abs(), minutes.abs()))
 }

@@ -7,7 +7,7 @@ use http::{Method, Response, request::Parts};
 use super::{
     archive, blame, diff,
     error::{BrowseError, Result},
-    grep, log,
+    grep, log, pages,
     query::{Query, checked_path, decode},
     raw, refs, tree,
 };
@@ -76,7 +76,12 @@ impl<'a> BrowsePath<'a> {
         self.is_archive() || self.rest.starts_with("grep/")
     }
 
-    pub(crate) fn is_archive(self) -> bool {
+    /// Returns whether one holder should serve the request for all nodes, because it has the archive or the earlier pages.
+    pub(crate) fn has_affinity(self, query: Option<&str>) -> bool {
+        self.is_archive() || query.is_some_and(pages::continues)
+    }
+
+    fn is_archive(self) -> bool {
         ["archive/", "tarball/", "zipball/"].iter().any(|route| self.rest.starts_with(route))
     }
 

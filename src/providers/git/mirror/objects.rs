@@ -85,6 +85,13 @@ impl Objects {
         Ok(object.content)
     }
 
+    /// Like [`Self::content`] for many objects, which it does not cache.
+    pub(crate) async fn contents(&self, folder: &Path, ids: &[ObjectId]) -> Result<Vec<Option<Bytes>>, ServeError> {
+        let names = Vec::from_iter(ids.iter().map(ToString::to_string));
+        let objects = self.pool.query(folder, Mode::Content, &names).await?;
+        Ok(objects.into_iter().map(|object| object?.content).collect())
+    }
+
     /// Expands an unambiguous abbreviation of a commit id.
     pub(crate) async fn expand(&self, folder: &Path, digits: &[u8]) -> Result<Option<ObjectId>, ServeError> {
         if !(4..64).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_hexdigit) {

@@ -2,6 +2,7 @@
 
 mod archives;
 mod cluster;
+mod pages;
 mod routes;
 
 use std::path::Path;

@@ -122,7 +122,7 @@ async fn blame(lab: &Lab) {
 }
 
 /// Returns the records of all pages, except for the last of each.
-async fn search(lab: &Lab, route: &str) -> Vec<Value> {
+pub(super) async fn search(lab: &Lab, route: &str) -> Vec<Value> {
     let (mut response, mut records) = (lab.get(route).await, Vec::<Value>::new());
     loop {
         records.extend(response.text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));

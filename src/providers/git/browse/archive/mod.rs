@@ -251,7 +251,7 @@ impl Archive {
         let Self { commit, format, .. } = self;
         let mut command = Command::new(["archive", "--format=tar", &format!("--prefix={}/", self.directory)], commit);
         command.tags.clone_from(&self.tags);
-        let (job, mut stdout) = self.repo.start(command.paths(&self.paths)).await?;
+        let (mut job, mut stdout) = self.repo.start(command.paths(&self.paths)).await?;
         if stdout.fill_buf().await?.is_empty() {
             return job.finish().await.and(Err(BrowseError::suspect("git archive wrote nothing")));
         }

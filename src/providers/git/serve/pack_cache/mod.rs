@@ -7,8 +7,8 @@
 //!     otherwise:        git runs, for this client and all that join
 //! ```
 //!
-//! A thousand clones thus cost one pack, and a slow client does not keep a process alive. Listings, archives and
-//! large files are cached too. The least recently used responses are evicted first.
+//! A thousand clones thus cost one pack, and a slow client does not keep a process alive. Listings, archives, large
+//! files and the pages of routes are cached too. The least recently used responses are evicted first.
 
 mod key;
 mod spool;
@@ -44,7 +44,7 @@ use crate::{
 };
 
 pub(crate) use key::CacheKey;
-pub(crate) use spool::Reader;
+pub(crate) use spool::{Reader, clone_error};
 
 /// The maximum size of a response that is cached in memory.
 const MEMORY_BYTES_MAX: u64 = 64 << 10;
@@ -189,37 +189,31 @@ impl PackCache {
     ) -> Reader {
         // Locked first, or a response that completes right now would be found in neither place.
         let mut in_progress = self.0.in_progress();
-        match self.0.in_memory.get(&cache_key).or_else(|| self.0.on_disk.get(&cache_key)) {
-            Some(known) if known.is_damaged() => {
-                self.0.on_disk.remove(&cache_key);
-            }
-            Some(known) => {
-                self.0.reused.fetch_add(1, Ordering::Relaxed);
-                return known;
-            }
-            None => {}
+        if let Some(known) = self.0.complete(&cache_key) {
+            return known;
         }
         let priority = priority();
-        let joined = in_progress.get(&cache_key).filter(|in_progress| in_progress.priority >= priority);
-        match joined.and_then(|in_progress| in_progress.writer.upgrade()?.reader()) {
-            Some(reader) => {
-                if let Some((own, leader)) = heartbeat.zip(joined.and_then(|joined| joined.heartbeat.as_ref())) {
-                    own.follow(leader);
-                }
-                self.0.reused.fetch_add(1, Ordering::Relaxed);
-                reader
-            }
-            None => {
-                let path = self.0.file();
-                let space = self.0.space.clone();
-                let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
-                let reader = writer.reader().expect("nothing was written yet");
-                in_progress
-                    .insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority, heartbeat });
-                tokio::spawn(self.0.clone().fill(cache_key, writer, produce));
-                reader
-            }
+        if let Some(joined) = self.0.join(in_progress.get(&cache_key), priority, heartbeat.as_ref()) {
+            return joined;
         }
+        let path = self.0.file();
+        let space = self.0.space.clone();
+        let writer = Arc::new(Writer::new(&self.0.durable, path, self.0.in_memory_max(), space));
+        let reader = writer.reader().expect("nothing was written yet");
+        in_progress.insert(cache_key.clone(), InProgress { writer: Arc::downgrade(&writer), priority, heartbeat });
+        tokio::spawn(self.0.clone().fill(cache_key, writer, produce));
+        reader
+    }
+
+    /// Like [`Self::reader`], but starts nothing.
+    pub(crate) fn existing(
+        &self,
+        cache_key: &CacheKey,
+        priority: impl FnOnce() -> Priority,
+        heartbeat: Option<&Heartbeat>,
+    ) -> Option<Reader> {
+        let in_progress = self.0.in_progress();
+        self.0.complete(cache_key).or_else(|| self.0.join(in_progress.get(cache_key), priority(), heartbeat))
     }
 
     /// Drops the responses of a mirror that depend on the edited references. Others stay valid, because git serves any object
@@ -276,6 +270,28 @@ impl PackCache {
 impl Shared {
     fn in_progress(&self) -> MutexGuard<'_, BTreeMap<CacheKey, InProgress>> {
         self.in_progress.lock().expect("no panic under this lock")
+    }
+
+    /// Returns a cached response, unless it is damaged.
+    fn complete(&self, cache_key: &CacheKey) -> Option<Reader> {
+        let known = self.in_memory.get(cache_key).or_else(|| self.on_disk.get(cache_key))?;
+        if known.is_damaged() {
+            self.on_disk.remove(cache_key);
+            return None;
+        }
+        self.reused.fetch_add(1, Ordering::Relaxed);
+        Some(known)
+    }
+
+    /// Joins a response in progress, unless its priority is lower or its start is gone.
+    fn join(&self, entry: Option<&InProgress>, priority: Priority, heartbeat: Option<&Heartbeat>) -> Option<Reader> {
+        let entry = entry.filter(|entry| entry.priority >= priority)?;
+        let reader = entry.writer.upgrade()?.reader()?;
+        if let Some((own, leader)) = heartbeat.zip(entry.heartbeat.as_ref()) {
+            own.follow(leader);
+        }
+        self.reused.fetch_add(1, Ordering::Relaxed);
+        Some(reader)
     }
 
     fn file(&self) -> PathBuf {

@@ -340,7 +340,7 @@ impl Reader {
     }
 
     /// Advances to the chunk that contains `offset`, or to the end. Returns the new position.
-    async fn skip_to(&mut self, offset: u64) -> u64 {
+    pub(crate) async fn skip_to(&mut self, offset: u64) -> u64 {
         loop {
             let is_stopped = self.state.has_changed().is_err();
             {
@@ -356,7 +356,8 @@ impl Reader {
         }
     }
 
-    async fn head(&mut self) -> Result<Response<()>, ServeError> {
+    /// Waits for the response head.
+    pub(crate) async fn head(&mut self) -> Result<Response<()>, ServeError> {
         match self.state.wait_for(|state| state.head.is_some()).await {
             Ok(state) => state.head.as_ref().expect("it was waited for").as_ref().cloned().map_err(clone_error),
             Err(_) => Err(ServeError::shortage("git was stopped")),
@@ -369,7 +370,8 @@ impl Reader {
         })
     }
 
-    async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
+    /// Returns the next chunk, exactly as it was written.
+    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
         let number = self.next.load(Ordering::Acquire);
         let (chunk, file, start) = {
             let state = self.state.wait_for(|state| state.chunks.len() > number || state.end.is_some()).await;
@@ -409,7 +411,7 @@ async fn read(file: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
 }
 
 /// Copies an error for another waiter.
-fn clone_error(error: &ServeError) -> ServeError {
+pub(crate) fn clone_error(error: &ServeError) -> ServeError {
     match error {
         ServeError::NotHeld => ServeError::NotHeld,
         ServeError::Suspect(reason) => ServeError::Suspect(reason.clone()),
