@@ -3,7 +3,7 @@
 //! `preserve_order` keeps fields in the order of their insertion, and `arbitrary_precision` keeps the spelling of numbers. Any crate
 //! in a program can enable them, and a rewritten index would then get other bytes under the same `ETag`.
 
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 /// Returns compact JSON with sorted fields.
 pub(crate) fn canonical(mut value: Value) -> String {
@@ -18,13 +18,18 @@ fn normalize(value: &mut Value) {
             fields.sort_keys();
             fields.values_mut().for_each(normalize);
         }
-        Value::Number(number) if !number.is_u64() && !number.as_i64().is_some_and(i64::is_negative) => {
+        Value::Number(number) if !is_integer(number) => {
             if let Some(float) = number.as_f64() {
                 *value = float.into();
             }
         }
         _ => {}
     }
+}
+
+/// Returns whether `serde_json` parses it as an integer by default, which excludes `-0`.
+fn is_integer(number: &Number) -> bool {
+    number.is_u64() || number.as_i64().is_some_and(i64::is_negative)
 }
 
 #[cfg(test)]

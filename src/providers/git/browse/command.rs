@@ -141,7 +141,7 @@ impl Runner {
         let stderr = AbortOnDropHandle::new(tokio::spawn(tail(stderr)));
         let job = Job {
             process: Some(process),
-            stderr,
+            stderr: Some(stderr),
             permit: Some(permit),
             queue: self.queue.clone(),
             requester: requester.clone(),
@@ -195,10 +195,11 @@ fn create_git_dir(durable: &Durable, path: &Path, format: Format, attributes: &s
 }
 
 /// A running command. Dropping it kills git, and then releases the permit.
-pub(super) struct Job {
+pub(crate) struct Job {
     /// `None` once it has ended.
     process: Option<Box<dyn Process>>,
-    stderr: AbortOnDropHandle<String>,
+    /// `None` once it has been checked.
+    stderr: Option<AbortOnDropHandle<String>>,
     permit: Option<Permit>,
     queue: FairQueue,
     requester: Requester,
@@ -223,20 +224,25 @@ impl Job {
         Ok(is_resumed)
     }
 
+    /// Kills git, and releases the permit.
+    pub(super) fn kill(&mut self) {
+        self.process = None;
+        self.permit = None;
+    }
+
     /// Kills git. Fails if it has reported an error, because its output so far may then be incomplete.
     pub(super) async fn stop(&mut self) -> Result<()> {
-        if self.process.take().is_none() {
-            return Ok(());
-        }
-        let stderr = timeout(TIMEOUT, &mut self.stderr).await.map_err(|_| timed_out())?.unwrap_or_default();
+        self.kill();
+        let Some(stderr) = self.stderr.take() else { return Ok(()) };
+        let stderr = timeout(TIMEOUT, stderr).await.map_err(|_| timed_out())?.unwrap_or_default();
         if has_error(&stderr) { Err(BrowseError::suspect(format!("git failed: {}", stderr.trim()))) } else { Ok(()) }
     }
 
     /// Waits for git to exit, and classifies a failure. Clients never see messages that could name a local path.
     pub(super) async fn finish(&mut self) -> Result<()> {
-        let Some(mut process) = self.process.take() else { return Ok(()) };
+        let Some((mut process, stderr)) = self.process.take().zip(self.stderr.take()) else { return Ok(()) };
         let status = process.wait().await?;
-        let stderr = (&mut self.stderr).await.unwrap_or_default();
+        let stderr = stderr.await.unwrap_or_default();
         // `grep` and `merge-base` exit with 1 if they find nothing.
         if matches!(status.code(), Some(0 | 1)) && !has_error(&stderr) {
             return Ok(());

@@ -35,7 +35,7 @@ const TAG_DEPTH_MAX: usize = 16;
 const IN_MEMORY_PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A mirror and a request. It borrows nothing, because a shared response can outlive the request that started it.
-pub(super) struct Repo {
+pub(crate) struct Repo {
     pub(super) key: Key,
     pub(super) request: Parts,
     requester: Requester,

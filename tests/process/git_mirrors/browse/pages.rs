@@ -59,11 +59,11 @@ async fn assert_shared(files: usize, limit: usize) {
         all_pages_agree_with_git(&lab, limit).await;
         assert_eq!(runs(&lab, "--find-renames"), 1);
         // The first page, and all others.
-        assert_eq!(["--threads=1", "--incremental", "--skip="].map(|option| runs(&lab, option)), [2, 2, 2]);
+        assert_eq!(["--color=always", "blame --incremental", "--skip="].map(|option| runs(&lab, option)), [2, 2, 2]);
     }
     let responses = join_all([(); 8].map(|()| lab.get("grep/wide?q=file"))).await;
     assert!(responses.iter().all(|response| response.body == responses[0].body));
-    assert_eq!(runs(&lab, "--threads=1"), 3);
+    assert_eq!(runs(&lab, "--color=always"), 3);
 }
 
 #[tokio::test]

@@ -177,6 +177,11 @@ impl RunWriter {
                 return Ok(outcome);
             }
             let Some(job) = items.job() else { return Ok(Outcome::Stopped) };
+            if !run.plan.waits {
+                // Before the page ends, or the client's next request would have a lower priority.
+                job.kill();
+            }
+            self.flush().await;
             if !run.plan.waits || !job.pause(IDLE_TIMEOUT, run.until_needed()).await? {
                 job.stop().await?;
                 return Ok(Outcome::Stopped);
@@ -186,7 +191,7 @@ impl RunWriter {
         }
     }
 
-    /// Publishes the items before `end`, or `bytes_max` of them. Returns the outcome if git has no more.
+    /// Makes the items before `end`, or `bytes_max` of them, and publishes all but the last chunk. Returns the outcome if git has no more.
     async fn extend(&mut self, items: &mut dyn Items, end: usize, bytes_max: usize) -> Result<Option<Outcome>> {
         let mut bytes = 0;
         while self.next < end && bytes < bytes_max {
@@ -201,11 +206,10 @@ impl RunWriter {
                 return Ok(Some(Outcome::Complete));
             }
             let ends_page = self.next == self.run.state().page_end;
-            if ends_page || self.chunk.len() >= CHUNK_BYTES {
+            if self.next < end && (ends_page || self.chunk.len() >= CHUNK_BYTES) {
                 self.flush().await;
             }
         }
-        self.flush().await;
         Ok(None)
     }
 
