@@ -134,13 +134,9 @@ mod tests {
         }
         let compressed = encoder.finish().unwrap();
         assert!(io::read_to_string(flate2::read::GzDecoder::new(&compressed[..])).unwrap() == text);
-        // TEMP
-        let mut old = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-        for chunk in text.as_bytes().chunks(64 << 10) {
-            old.write_all(chunk).unwrap();
-        }
-        assert!(old.finish().unwrap() == compressed);
-        // END
-        assert_eq!(hex::encode(Sha256::digest(compressed)), "GOLDEN");
+        assert_eq!(
+            hex::encode(Sha256::digest(compressed)),
+            "6bfb2a852544392fdd0eadd4ea18797f9d61ad56c1ef224198b68cac2293ea38"
+        );
     }
 }
