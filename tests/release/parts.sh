@@ -329,7 +329,7 @@ zones() {
   DATAD_TEST_PROGRAM=$program ignored_tests 'test(/^zones::/)'
 }
 
-# Installs from archive URLs, a 500 MB file, and the pages of 30,000 files.
+# Installs from archive URLs, a 500 MB file, and the pages of large diffs and of 30,000 files.
 archives() {
   install_clients
   ignored_tests 'test(/^git_mirrors::browse::/)'

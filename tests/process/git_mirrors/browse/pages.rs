@@ -113,6 +113,7 @@ async fn a_page_is_the_same_in_any_order_of_requests() {
 }
 
 #[tokio::test]
+#[ignore = "slow; tests/long archives"]
 async fn a_large_diff_has_pages_and_only_a_large_patch_fails() {
     let lab = Lab::start(1, "").await;
     lab.run(
