@@ -36,7 +36,7 @@ fn runs(lab: &Lab, option: &str) -> usize {
 async fn all_pages_agree_with_git(lab: &Lab, limit: usize) {
     let files = lab.list(&format!("diff/narrow..wide?format=json&limit={limit}"), "files").await;
     let patch = String::from_iter(files.iter().map(|file| fields(file, "patch")));
-    assert!(patch.as_bytes() == lab.run("git diff narrow wide").await);
+    assert!(patch.as_bytes() == lab.run("git -c core.abbrev=7 diff narrow wide").await);
     assert!(
         table(&files, "additions deletions path") == lab.text("git diff --numstat narrow wide | tr '\\t' ' '").await
     );
