@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     admission::admit,
     document::Stored,
+    download_watch::DownloadWatch,
     format::TEXT_BYTES_MAX,
     gzip::RenderedFor,
-    keep_alive::DownloadWatch,
     resource::with_header,
     rules::Lifetime,
     site::{Site, request_for},

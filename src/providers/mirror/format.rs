@@ -48,7 +48,9 @@ impl Format {
         spooler: &Spooler,
     ) -> ByteStream<'static> {
         let parser = spooler.clone();
-        spooler.process(url.clone(), download, TEXT_BYTES_MAX, move |spool| {
+        let source = url.clone();
+        let refuse = move |reason| invalid(&source, reason);
+        spooler.process(download, TEXT_BYTES_MAX, refuse, move |spool| {
             Box::pin(async move {
                 let check = parser.parse(spool.clone(), 1, move |bytes| self.check(&url, &bytes));
                 let (checked, _) = check.await.map_err(unprocessed)?;

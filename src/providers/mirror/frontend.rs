@@ -11,11 +11,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     config::MirrorKind,
+    download_watch::DownloadWatch,
     engine::{Engine, UNMIRRORED},
     exchange::{Exchange, Reply, copy_freshness},
     gate::Gate,
     gzip::{self, Compressor},
-    keep_alive::DownloadWatch,
     outage::generations,
     site::{TOO_LONG, base_name},
 };

@@ -19,23 +19,18 @@
 //!
 //! A lower tier is a client like any other. It sees a slow download, and so keeps its own clients waiting.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version, header, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, debug, warn};
 
 use super::{
+    download_watch::{DownloadWatch, Seen, Stage},
     exchange::{Exchange, Reply},
     frontend::MirrorFrontend,
     outage::driver::{UNAVAILABLE, staleness},
@@ -58,15 +53,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_MAX: Duration = Duration::from_secs(20);
 /// One byte would not do: cargo gives up below 10 bytes a second, and other users of libcurl set higher limits.
 static PADDING: [u8; 1 << 10] = [b' '; 1 << 10];
-
-/// What the client of a waiting request has got, and may get.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    /// Its format or its protocol allows no early byte.
-    Unpadded,
-    MayBegin,
-    Begun,
-}
 
 /// What decides about a request that waits for a download.
 #[derive(Debug, Clone, Copy)]
@@ -116,34 +102,10 @@ fn decide(facts: Facts, download: &RunningDownload) -> Step {
     if facts.stage == Stage::MayBegin && is_long && !may_fall_back { Step::Begin } else { Step::Extend }
 }
 
-/// What one attempt of a request has seen of the downloads that it waits for.
-pub(super) struct DownloadWatch {
-    arrived: Instant,
-    stage: Stage,
-    seen: Mutex<Seen>,
-    /// Fires when the response has to begin.
-    due: Notify,
-}
-
-#[derive(Default)]
-struct Seen {
-    /// That of the first index which the request reads. Further ones only add publication times.
-    content_type: Option<HeaderValue>,
-    /// How long the download had run when the request arrived.
-    head_start: Duration,
-    is_extended: bool,
-}
-
 /// The end of a wait.
 enum Ended {
     Replied(Reply),
     Due(Seen),
-}
-
-impl DownloadWatch {
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().expect("no panic under this lock")
-    }
 }
 
 impl MirrorFrontend {
@@ -162,7 +124,7 @@ impl MirrorFrontend {
     async fn wait(&self, key: &Key, request: &mut Parts, arrived: Instant, stage: Stage) -> Ended {
         let rules = || self.engine.site.cluster().map(|cluster| cluster.deny_rules()).unwrap_or_default();
         loop {
-            let watch = DownloadWatch { arrived, stage, seen: Mutex::default(), due: Notify::new() };
+            let watch = DownloadWatch::new(arrived, stage);
             let applied = (stage == Stage::Begun).then(rules);
             let reply = tokio::select! {
                 biased;

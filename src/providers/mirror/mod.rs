@@ -18,7 +18,7 @@
 //! | `preset`, `presets` | what distinguishes the ecosystems |
 //! | `engine`, `site` | the state of one mirror |
 //! | `frontend`, `exchange`, `admission` | a client's request |
-//! | `keep_alive` | clients that wait for a slow index |
+//! | `keep_alive`, `download_watch` | clients that wait for a slow index |
 //! | `fetch`, `links` | a request to the origin, and the lookup of an artifact in its index |
 //! | `refusals`, `answers` | absences and refusals: recognizing and storing them |
 //! | `heads` | headers of immutable content without a copy |
@@ -44,6 +44,7 @@ mod choices;
 mod config;
 mod corruption;
 mod document;
+mod download_watch;
 mod engine;
 mod exchange;
 mod fetch;

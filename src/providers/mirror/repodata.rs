@@ -14,7 +14,8 @@ use url::Url;
 use super::{
     document::{Document, Editor},
     history::{HashedIndex, PartPaths},
-    rewrite::{check_size, json, json_error, read_all},
+    rewrite::{json, json_error, read_all},
+    spool::check_size,
 };
 use crate::util::json::canonical;
 

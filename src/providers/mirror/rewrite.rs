@@ -8,7 +8,7 @@ use url::Url;
 use super::{
     document::{BYTES_MAX, Document, Editor},
     gzip,
-    spool::{PARSE_FACTOR, Spool, Spooler, unprocessed},
+    spool::{PARSE_FACTOR, Spool, Spooler, check_size, unprocessed},
 };
 use crate::{
     provider::UpdateError,
@@ -67,7 +67,9 @@ impl Rewriting {
             return stream::iter([Err(invalid(&self.url, reason))]).boxed();
         }
         let download = if self.is_gzip { gzip::decode(download) } else { download };
-        self.spooler.clone().process(self.url.clone(), download, bytes_max, |spool| self.run(spool).boxed())
+        let url = self.url.clone();
+        let refuse = move |reason| invalid(&url, reason);
+        self.spooler.clone().process(download, bytes_max, refuse, |spool| self.run(spool).boxed())
     }
 
     async fn run(self, spool: Spool) -> Result<ByteStream<'static>, UpdateError> {
@@ -96,24 +98,11 @@ impl Rewriting {
     }
 }
 
-/// Runs `work` on the blocking pool, unless it reads so few `bytes` that the change of threads would cost more.
-pub(super) async fn compute<T: Send + 'static>(
-    bytes: usize,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, tokio::task::JoinError> {
-    const INLINE_BYTES_MAX: usize = 16 << 10;
-    if bytes <= INLINE_BYTES_MAX { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
-}
-
 /// Decompresses at most `limit` bytes.
 pub(super) fn read_all(decoder: impl Read, limit: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     decoder.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(|error| format!("cannot decompress it: {error}"))?;
     check_size(bytes.len(), limit).map(|()| bytes)
-}
-
-pub(super) fn check_size(bytes: usize, limit: usize) -> Result<(), String> {
-    if bytes > limit { Err(format!("it exceeds the limit of {} MiB", limit >> 20)) } else { Ok(()) }
 }
 
 /// Reports broken metadata.

@@ -19,9 +19,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::{sync::Semaphore, time::timeout};
 use tracing::debug;
-use url::Url;
 
-use super::rewrite::{check_size, compute, invalid};
 use crate::{
     fs::{FileReader, FileStream},
     provider::{Body, UpdateError, body, full},
@@ -79,26 +77,26 @@ impl Spooler {
         SpoolWriter { store: self.store.get().cloned(), file: None, file_bytes: 0, tail: Vec::new() }
     }
 
-    /// Spools at most `bytes_max` of a download from `url`, and yields what `process` makes of them.
+    /// Spools at most `bytes_max` of a download, and yields what `process` makes of them. `refuse` reports a larger one.
     /// Until then it yields empty chunks, as a sign of progress.
     pub(super) fn process<P>(
         &self,
-        url: Url,
         download: ByteStream<'static>,
         bytes_max: usize,
+        refuse: impl Fn(String) -> UpdateError + Send + 'static,
         process: P,
     ) -> ByteStream<'static>
     where
         P: FnOnce(Spool) -> BoxFuture<'static, Result<ByteStream<'static>, UpdateError>> + Send + 'static,
     {
-        let steps = stream::try_unfold(Some((url, download, self.writer(), process)), move |state| async move {
-            let Some((url, mut download, mut writer, process)) = state else { return Ok::<_, UpdateError>(None) };
+        let steps = stream::try_unfold(Some((refuse, download, self.writer(), process)), move |state| async move {
+            let Some((refuse, mut download, mut writer, process)) = state else { return Ok::<_, UpdateError>(None) };
             let Some(chunk) = download.try_next().await? else {
                 return Ok(Some((with_progress(process(writer.finish())), None)));
             };
-            check_size(writer.len() + chunk.len(), bytes_max).map_err(|reason| invalid(&url, reason))?;
+            check_size(writer.len() + chunk.len(), bytes_max).map_err(&refuse)?;
             writer.write(&chunk).await;
-            Ok(Some((progress(), Some((url, download, writer, process)))))
+            Ok(Some((progress(), Some((refuse, download, writer, process)))))
         });
         steps.try_flatten().boxed()
     }
@@ -202,6 +200,19 @@ impl Spool {
     }
 }
 
+pub(super) fn check_size(bytes: usize, limit: usize) -> Result<(), String> {
+    if bytes > limit { Err(format!("it exceeds the limit of {} MiB", limit >> 20)) } else { Ok(()) }
+}
+
+/// Runs `work` on the blocking pool, unless it reads so few `bytes` that the change of threads would cost more.
+async fn compute<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, tokio::task::JoinError> {
+    const INLINE_BYTES_MAX: usize = 16 << 10;
+    if bytes <= INLINE_BYTES_MAX { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
+}
+
 /// Reports a failure of this node, as opposed to one of the origin.
 pub(super) fn unprocessed(error: io::Error) -> UpdateError {
     UpdateError::Failed(format!("cannot process the metadata: {error}"))
@@ -287,9 +298,9 @@ mod tests {
             counter.fetch_add(1, Ordering::Relaxed);
             Ok(chunk)
         });
-        let url = Url::parse("https://origin.example/a").unwrap();
         let spooler = spooler_in(&folder, Durable::default());
-        let chunks = spooler.process(url, download.boxed(), 4 << 20, |_| panic!("it must not be loaded"));
+        let chunks =
+            spooler.process(download.boxed(), 4 << 20, UpdateError::Unavailable, |_| panic!("it must not be loaded"));
         let error = chunks.try_collect::<Vec<_>>().await.unwrap_err();
         assert!(error.to_string().contains("exceeds the limit of 4 MiB"), "{error}");
         assert_eq!(read.load(Ordering::Relaxed), 5);
