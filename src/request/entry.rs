@@ -95,14 +95,13 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
             copy = age::of_response(shared, key, began, &mut response);
         } else if let Some(max_age) = expired {
             drop(response);
-            let max_age =
-                parts.extensions.get().map_or(max_age, |Waited(since)| max_age.saturating_add(since.elapsed()));
+            let waited = parts.extensions.get().map_or(Duration::ZERO, |Waited(since)| since.elapsed());
             let recheck =
                 |max_age| send_once(shared, key, &parts, provider::empty(), Some(Recheck::Expired(max_age))).boxed();
             response = match limit {
                 // A limit that the request states holds for each attempt.
-                Some(_) => recheck(max_age).await?,
-                None => Box::pin(retry::as_first_attempt(shared, key, &parts, max_age, recheck)).await?,
+                Some(_) => recheck(max_age.saturating_add(waited)).await?,
+                None => Box::pin(retry::as_first_attempt(shared, key, &parts, max_age, waited, recheck)).await?,
             };
             copy = age::of_response(shared, key, began, &mut response);
         }

@@ -16,20 +16,22 @@ use crate::{
 /// A retry may take this much longer to reach the validating holder than its first attempt did.
 const TRANSIT_SLACK: Duration = Duration::from_millis(250);
 
-/// Runs `validate` with `max_age`, to which a retry adds the time since its first attempt.
+/// Runs `validate` with `max_age`, to which a retry adds the time since its first attempt. This attempt has already `waited`.
 pub(super) async fn as_first_attempt<'a, T>(
     shared: &Shared,
     key: &Key,
     request: &Parts,
     max_age: Duration,
+    waited: Duration,
     validate: impl FnOnce(Duration) -> BoxFuture<'a, T>,
 ) -> T {
-    let Some(client) = request.headers.get(CLIENT) else { return validate(max_age).await };
+    let Some(client) = request.headers.get(CLIENT) else { return validate(max_age.saturating_add(waited)).await };
     let request = (client.as_bytes().to_vec(), key.clone());
     let now = shared.context.uptime();
     let first_arrival = shared.routing.validations.retries().first_arrival(now, &request);
-    let waited = if first_arrival < now { now - first_arrival + TRANSIT_SLACK } else { Duration::ZERO };
-    let mut validated = validate(max_age.saturating_add(waited));
+    let since_first = if first_arrival < now { now - first_arrival + TRANSIT_SLACK } else { Duration::ZERO };
+    // The two overlap: a mirror that begins its response early abandons a request, and repeats it.
+    let mut validated = validate(max_age.saturating_add(waited.max(since_first)));
     if let Some(output) = running_time::timeout(CLIENT_TIMEOUT_MIN, &mut validated).await {
         return output;
     }
