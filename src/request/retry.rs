@@ -29,9 +29,10 @@ pub(super) async fn as_first_attempt<'a, T>(
     let request = (client.as_bytes().to_vec(), key.clone());
     let now = shared.context.uptime();
     let first_arrival = shared.routing.validations.retries().first_arrival(now, &request);
-    let since_first = if first_arrival < now { now - first_arrival + TRANSIT_SLACK } else { Duration::ZERO };
-    // The two overlap: a mirror that begins its response early abandons a request, and repeats it.
-    let mut validated = validate(max_age.saturating_add(waited.max(since_first)));
+    // A mirror that begins its response early abandons an attempt too, and repeats it. That is no retry.
+    let is_retry = first_arrival + TRANSIT_SLACK < now.saturating_sub(waited);
+    let waited = if is_retry { now - first_arrival + TRANSIT_SLACK } else { waited };
+    let mut validated = validate(max_age.saturating_add(waited));
     if let Some(output) = running_time::timeout(CLIENT_TIMEOUT_MIN, &mut validated).await {
         return output;
     }
