@@ -130,7 +130,7 @@ impl Git {
             Arc::new(Backend::new(caller, program.clone(), store.durable.clone(), concurrency, readers.clone()))
         };
         let pack_cache = PackCache::new(&store.durable, store.staging_area(), config.cache_bytes, config.serving_max);
-        let long_requests = LongRequests::new(&store.durable, store.staging_area());
+        let long_requests = LongRequests::new(store.clone());
         let backend = backend_for(Caller::Client, serving_max);
         let exports = backend_for(Caller::Peer, copies_max);
         let unreachable_kept = config.unreachable_kept;

@@ -8,11 +8,14 @@ use url::Url;
 use super::{
     document::{BYTES_MAX, Document, Editor},
     gzip,
-    spool::{PARSE_FACTOR, Spool, Spooler, check_size, unprocessed},
+    spool::{PARSE_FACTOR, Spooler, check_size, unprocessed},
 };
 use crate::{
     provider::UpdateError,
-    providers::{origin::error::host, parts::ByteStream},
+    providers::{
+        origin::error::host,
+        parts::{ByteStream, Spool},
+    },
     util::memory,
 };
 

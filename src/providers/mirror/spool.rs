@@ -14,22 +14,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream, stream::BoxStream};
-use http_body::Frame;
-use http_body_util::StreamBody;
+use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use tokio::{sync::Semaphore, time::timeout};
-use tracing::debug;
 
 use crate::{
-    fs::{FileReader, FileStream},
-    provider::{Body, UpdateError, body, full},
-    providers::{key_store::KeyStore, parts::ByteStream},
+    provider::UpdateError,
+    providers::{
+        key_store::KeyStore,
+        parts::{ByteStream, Spool, SpoolWriter},
+    },
     util::memory::{self, Reservation},
 };
 
 /// Up to this size, metadata stays in memory and needs no reservation. Its slot in the small lane accounts for it.
 const SMALL_BYTES: usize = 1 << 20;
-const WRITE_BYTES: usize = 256 << 10;
 /// Parsing holds the text, its rewritten form, and the links or releases.
 pub(super) const PARSE_FACTOR: usize = 3;
 /// Bounds the CPU time that one mirror spends on parsing.
@@ -42,23 +40,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Spooler {
     store: Arc<OnceLock<Arc<KeyStore>>>,
     parsers: Arc<Semaphore>,
-}
-
-/// Bytes whose start may be in a file. Clones share them.
-#[derive(Clone, Default)]
-pub(super) struct Spool {
-    file: Option<FileReader>,
-    file_bytes: usize,
-    tail: Bytes,
-}
-
-/// Appends to a spool. If the disk fails or is full, the rest stays in memory.
-pub(super) struct SpoolWriter {
-    /// `None` after a failure.
-    store: Option<Arc<KeyStore>>,
-    file: Option<(FileStream, FileReader)>,
-    file_bytes: usize,
-    tail: Vec<u8>,
 }
 
 impl Default for Spooler {
@@ -74,7 +55,7 @@ impl Spooler {
     }
 
     pub(super) fn writer(&self) -> SpoolWriter {
-        SpoolWriter { store: self.store.get().cloned(), file: None, file_bytes: 0, tail: Vec::new() }
+        SpoolWriter::new(self.store.get().cloned(), SMALL_BYTES)
     }
 
     /// Spools at most `bytes_max` of a download, and yields what `process` makes of them. `refuse` reports a larger one.
@@ -125,81 +106,6 @@ impl Spooler {
     }
 }
 
-impl SpoolWriter {
-    fn len(&self) -> usize {
-        self.file_bytes + self.tail.len()
-    }
-
-    pub(super) async fn write(&mut self, bytes: &[u8]) {
-        for piece in bytes.chunks(WRITE_BYTES) {
-            self.tail.extend_from_slice(piece);
-            if self.len() > SMALL_BYTES
-                && self.tail.len() >= WRITE_BYTES
-                && let Err(error) = self.flush().await
-            {
-                debug!(%error, "cannot spool metadata to the disk; keeping it in memory");
-                self.store = None;
-            }
-        }
-    }
-
-    async fn flush(&mut self) -> io::Result<()> {
-        let Some(store) = &self.store else { return Ok(()) };
-        let (stream, _) = match &mut self.file {
-            Some(file) => file,
-            none => none.insert(store.durable.unnamed(store.unused("tmp")).await?),
-        };
-        for piece in self.tail.chunks(WRITE_BYTES) {
-            stream.write(piece).await?;
-        }
-        stream.flush().await?;
-        self.file_bytes += std::mem::take(&mut self.tail).len();
-        Ok(())
-    }
-
-    pub(super) fn finish(self) -> Spool {
-        Spool { file: self.file.map(|(_, reader)| reader), file_bytes: self.file_bytes, tail: self.tail.into() }
-    }
-}
-
-impl Spool {
-    pub(super) fn in_memory(bytes: Vec<u8>) -> Self {
-        Self { tail: bytes.into(), ..Self::default() }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.file_bytes + self.tail.len()
-    }
-
-    pub(super) fn into_chunks(self) -> BoxStream<'static, io::Result<Bytes>> {
-        let tail = stream::iter([Ok(self.tail)]);
-        match self.file {
-            Some(file) => file.bytes(0..self.file_bytes as u64).chain(tail).boxed(),
-            None => tail.boxed(),
-        }
-    }
-
-    pub(super) fn into_body(self) -> Body {
-        if self.file.is_none() {
-            full(self.tail)
-        } else {
-            body(StreamBody::new(self.into_chunks().map_ok(Frame::data)))
-        }
-    }
-
-    async fn load(self) -> io::Result<Vec<u8>> {
-        if self.file.is_none() {
-            return Ok(self.tail.into());
-        }
-        let mut bytes = Vec::with_capacity(self.len());
-        let mut chunks = self.into_chunks();
-        while let Some(chunk) = chunks.try_next().await? {
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(bytes)
-    }
-}
-
 pub(super) fn check_size(bytes: usize, limit: usize) -> Result<(), String> {
     if bytes > limit { Err(format!("it exceeds the limit of {} MiB", limit >> 20)) } else { Ok(()) }
 }
@@ -242,10 +148,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::fs::{
-        Durable,
-        testing::{Fault, Faulty},
-    };
+    use crate::fs::Durable;
 
     fn spooler_in(folder: &tempfile::TempDir, durable: Durable) -> Spooler {
         let spooler = Spooler::default();
@@ -258,34 +161,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_large_spool_leaves_memory_and_needs_a_reservation() {
+    async fn only_a_large_spool_needs_a_reservation() {
         let folder = tempfile::tempdir().unwrap();
         let spooler = spooler_in(&folder, Durable::default());
         for (length, is_large) in [(0, false), (SMALL_BYTES, false), (3 * SMALL_BYTES, true)] {
             let mut writer = spooler.writer();
             writer.write(&content(length)).await;
             let spool = writer.finish();
-            assert_eq!(spool.file.is_some(), is_large);
-            assert!(!is_large || spool.tail.len() < WRITE_BYTES);
             let (bytes, reservation) = spooler.parse(spool, 1, |bytes| bytes).await.unwrap();
             assert!(bytes == content(length), "{length}");
             assert_eq!(reservation.is_some(), is_large);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_failing_disk_loses_no_byte() {
-        for fault in [Fault::Write, Fault::WriteHalf] {
-            let folder = tempfile::tempdir().unwrap();
-            let disk = Arc::new(Faulty::new(fault));
-            let mut writer = spooler_in(&folder, Durable::on(disk.clone())).writer();
-            let half = content(2 * SMALL_BYTES);
-            writer.write(&half).await;
-            disk.begin();
-            writer.write(&half).await;
-            let spool = writer.finish();
-            assert!(spool.file_bytes > 0 && spool.tail.len() > SMALL_BYTES, "{fault:?}");
-            assert!(spool.load().await.unwrap() == half.repeat(2), "{fault:?}");
         }
     }
 

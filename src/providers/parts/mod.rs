@@ -8,6 +8,7 @@
 //! | `resume` | resuming an interrupted download |
 //! | `written` | writing a download to disk |
 //! | `incoming` | reading a download in progress |
+//! | `spool` | keeping a large body in a temporary file |
 //! | `stored` | reading and verifying a stored blob |
 //! | `multi_source` | downloading from several holders in parallel |
 
@@ -18,6 +19,7 @@ mod incoming;
 pub(super) mod multi_source;
 mod passed;
 mod resume;
+mod spool;
 mod stored;
 mod written;
 
@@ -28,6 +30,7 @@ pub(crate) use self::{
     incoming::{Incoming, STREAM_AFTER},
     passed::passed_through,
     resume::{ByteStream, resumable},
+    spool::{Spool, SpoolWriter},
     stored::{checked, sums_of},
     written::{Expected, Written, write},
 };

@@ -6,39 +6,36 @@
 use std::{
     collections::BTreeSet,
     io::{self, Write},
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use bytesize::ByteSize;
 use flate2::write::GzDecoder;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, header, request::Parts};
-use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::BodyExt;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
 };
 
 use crate::{
-    fs::{Durable, FileReader, FileStream},
-    provider::{self, Body, ServeError, Spooled},
-    providers::git::protocol::{
-        fetch::FetchRequest,
-        object::ObjectId,
-        outline::{Outline, Outliner},
-        packets::{REQUEST_BYTES_MAX, ids_in},
+    provider::{Body, ServeError, Spooled},
+    providers::{
+        git::protocol::{
+            fetch::FetchRequest,
+            object::ObjectId,
+            outline::{Outline, Outliner},
+            packets::{REQUEST_BYTES_MAX, ids_in},
+        },
+        key_store::KeyStore,
+        parts::{Spool, SpoolWriter},
     },
-    util::memory,
+    util::{body::guarded, memory},
 };
 
-/// The unit of writes, and of the budgets.
+/// The unit of the budgets.
 const CHUNK_BYTES: usize = 128 << 10;
 /// A client that takes longer for a chunk has stalled.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,10 +52,7 @@ const DISCARDED_BYTES_MAX: usize = 1 << 30;
 
 /// Receives the long requests of a node.
 pub(crate) struct LongRequests {
-    durable: Durable,
-    /// The directory for the files, which are unlinked as soon as they are open.
-    folder: PathBuf,
-    files: AtomicU64,
+    store: Arc<KeyStore>,
     disk: Arc<Semaphore>,
     overflow: Arc<Semaphore>,
     loaded: Budget,
@@ -68,7 +62,9 @@ pub(crate) struct LongRequests {
 /// The body of a long request, without a content encoding.
 pub(crate) struct LongRequest {
     pub(crate) outline: Outline,
-    content: Content,
+    content: Spool,
+    /// Its share of the disk, or of the memory that stands in for that.
+    _permits: Vec<OwnedSemaphorePermit>,
     loaded: Budget,
     relayed: Budget,
 }
@@ -80,16 +76,6 @@ struct Budget {
     chunks_max: usize,
 }
 
-/// Its start is in a file, and what the disk has not taken is in memory.
-#[derive(Default)]
-struct Content {
-    file: Option<FileReader>,
-    file_bytes: u64,
-    rest: Vec<Bytes>,
-    length: usize,
-    permits: Vec<OwnedSemaphorePermit>,
-}
-
 /// What was read of a request. Other long requests may wait for its memory, so do not load another while it exists.
 pub(crate) struct Loaded<T> {
     pub(crate) value: T,
@@ -99,20 +85,17 @@ pub(crate) struct Loaded<T> {
 /// A request while it arrives.
 struct Receiver<'a> {
     requests: &'a LongRequests,
-    /// `None` once the disk has taken no more.
-    writer: Option<FileStream>,
-    content: Content,
+    writer: SpoolWriter,
+    permits: Vec<OwnedSemaphorePermit>,
     outliner: Outliner,
     /// When the next chunk is due.
     deadline: Instant,
 }
 
 impl LongRequests {
-    pub(crate) fn new(durable: &Durable, folder: PathBuf) -> Self {
+    pub(crate) fn new(store: Arc<KeyStore>) -> Self {
         Self {
-            durable: durable.clone(),
-            folder,
-            files: AtomicU64::new(0),
+            store,
             disk: Semaphore::new((DISK_BYTES / CHUNK_BYTES as u64) as usize).into(),
             overflow: Semaphore::new(OVERFLOW_BYTES / CHUNK_BYTES).into(),
             loaded: Budget::new(LOADED_BYTES),
@@ -122,35 +105,40 @@ impl LongRequests {
 
     /// Reads `body` to its end, and makes `head` describe what is kept. See [`Scoped::spool`](crate::provider::Scoped::spool).
     pub(crate) async fn receive(&self, head: &mut Parts, mut body: Body) -> Result<Spooled, ServeError> {
-        let mut receiver = Receiver::new(self).await;
+        let mut receiver = Receiver::new(self);
         if let Err(error) = receiver.read(head.headers.get(header::CONTENT_ENCODING), &mut body).await {
             let deadline = receiver.deadline;
             drop(receiver);
             let _ = timeout_at(deadline, discard(body)).await;
             return Err(error);
         }
-        let Receiver { content, outliner, .. } = receiver;
+        let Receiver { writer, permits, outliner, .. } = receiver;
         head.headers.remove(header::CONTENT_ENCODING);
-        head.headers.insert(header::CONTENT_LENGTH, content.length.into());
+        head.headers.insert(header::CONTENT_LENGTH, writer.len().into());
         let request = Arc::new(LongRequest {
             outline: outliner.finish(),
-            content,
+            content: writer.finish(),
+            _permits: permits,
             loaded: self.loaded.clone(),
             relayed: self.relayed.clone(),
         });
         head.extensions.insert(request.clone());
         let outline = request.outline.bytes.clone();
-        let whole = move || provider::body(StreamBody::new(request.clone().chunks().map_ok(Frame::data)));
+        let whole = move || guarded(request.content.clone().into_body(), request.clone());
         Ok(Spooled { outline, whole: Arc::new(whole) })
     }
 }
 
 impl<'a> Receiver<'a> {
-    async fn new(requests: &'a LongRequests) -> Self {
-        let path = requests.folder.join(format!("request-{}", requests.files.fetch_add(1, Ordering::Relaxed)));
-        let (writer, file) = requests.durable.unnamed(path).await.ok().unzip();
-        let content = Content { file, ..Content::default() };
-        Self { requests, writer, content, outliner: Outliner::default(), deadline: Instant::now() + CHUNK_TIMEOUT }
+    fn new(requests: &'a LongRequests) -> Self {
+        let writer = SpoolWriter::new(Some(requests.store.clone()), 0);
+        Self {
+            requests,
+            writer,
+            permits: Vec::new(),
+            outliner: Outliner::default(),
+            deadline: Instant::now() + CHUNK_TIMEOUT,
+        }
     }
 
     async fn read(&mut self, encoding: Option<&HeaderValue>, body: &mut Body) -> Result<(), ServeError> {
@@ -184,35 +172,20 @@ impl<'a> Receiver<'a> {
     async fn store(&mut self, pending: &mut Vec<u8>, bytes_min: usize) -> Result<(), ServeError> {
         while pending.len() >= bytes_min {
             let chunk = Vec::from_iter(pending.drain(..pending.len().min(CHUNK_BYTES)));
-            self.content.length += chunk.len();
             self.deadline = Instant::now() + CHUNK_TIMEOUT;
-            if self.content.length > REQUEST_BYTES_MAX {
+            if self.writer.len() + chunk.len() > REQUEST_BYTES_MAX {
                 let limit = ByteSize(REQUEST_BYTES_MAX as u64).display().iec();
                 return Err(invalid(format!(
                     "it exceeds the limit of {limit:.0}; fetch fewer objects or references at a time"
                 )));
             }
             self.outliner.feed(&chunk);
-            if self.write(&chunk).await.is_none() {
-                let permit = self.requests.overflow.clone().try_acquire_owned();
-                let permit = permit.map_err(|_| ServeError::shortage("there is no space for a long request"))?;
-                self.content.permits.push(permit);
-                self.content.rest.push(chunk.into());
-            }
+            self.writer.write(&chunk).await;
+            let budget = if self.writer.has_disk() { &self.requests.disk } else { &self.requests.overflow };
+            let permit = budget.clone().try_acquire_owned();
+            self.permits.push(permit.map_err(|_| ServeError::shortage("there is no space for a long request"))?);
         }
         Ok(())
-    }
-
-    /// Appends `chunk` to the file, unless that has ended.
-    async fn write(&mut self, chunk: &[u8]) -> Option<()> {
-        let mut writer = self.writer.take()?;
-        let permit = self.requests.disk.clone().try_acquire_owned().ok()?;
-        writer.write(chunk).await.ok()?;
-        writer.flush().await.ok()?;
-        self.writer = Some(writer);
-        self.content.permits.push(permit);
-        self.content.file_bytes += chunk.len() as u64;
-        Some(())
     }
 }
 
@@ -224,26 +197,15 @@ impl LongRequest {
 
     /// Encodes `fetch`, which was read from the outline, with all that the outline omits. The result counts as relayed while it exists.
     pub(crate) async fn encode(self: Arc<Self>, fetch: FetchRequest) -> io::Result<Bytes> {
-        let permit = self.relayed.take(self.content.length).await;
+        let permit = self.relayed.take(self.content.len()).await;
         let encode = |whole: &[u8]| fetch.encode_with(self.outline.omitted.iter().map(|run| &whole[run.clone()]));
         Ok(Bytes::from_owner(Loaded { value: self.load(encode).await?.value, _permit: Some(permit) }))
     }
 
-    async fn load<T>(self: &Arc<Self>, read: impl FnOnce(&[u8]) -> T) -> io::Result<Loaded<T>> {
-        let permit = self.loaded.take(self.content.length).await;
-        let mut whole = Vec::with_capacity(self.content.length);
-        let mut chunks = self.clone().chunks().boxed();
-        while let Some(chunk) = chunks.try_next().await? {
-            whole.extend_from_slice(&chunk);
-        }
+    async fn load<T>(&self, read: impl FnOnce(&[u8]) -> T) -> io::Result<Loaded<T>> {
+        let permit = self.loaded.take(self.content.len()).await;
+        let whole = self.content.clone().load().await?;
         Ok(Loaded { value: read(&whole), _permit: Some(permit) })
-    }
-
-    /// The stream keeps the request, and so its share of the budgets.
-    fn chunks(self: Arc<Self>) -> impl Stream<Item = io::Result<Bytes>> + Send {
-        let file_bytes = self.content.file_bytes;
-        let start = stream::iter(self.content.file.clone()).flat_map(move |file| file.bytes(0..file_bytes));
-        start.chain(stream::iter(0..self.content.rest.len()).map(move |index| Ok(self.content.rest[index].clone())))
     }
 }
 
@@ -296,10 +258,21 @@ mod tests {
     use http::Request;
 
     use super::*;
-    use crate::{fs::Os, providers::git::protocol::packets::packet};
+    use crate::{
+        fs::{
+            Durable,
+            testing::{Fault, Faulty},
+        },
+        provider,
+        providers::git::protocol::packets::packet,
+    };
 
     fn wants(count: usize) -> Vec<u8> {
         (0..count).flat_map(|id| packet(format!("want {id:040x}\n").as_bytes())).collect()
+    }
+
+    fn requests_in(folder: &tempfile::TempDir, durable: Durable) -> LongRequests {
+        LongRequests::new(Arc::new(KeyStore::open_on(folder.path(), durable).unwrap()))
     }
 
     fn gzip(plain: &[u8]) -> Vec<u8> {
@@ -318,25 +291,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_read_again_from_a_file_or_from_memory() {
+    async fn a_request_is_read_again_without_its_encoding() {
         let folder = tempfile::tempdir().unwrap();
         let plain = wants(10_000);
-        for (disk_chunks, is_gzip) in [(100, true), (2, false), (0, false)] {
-            let mut requests = LongRequests::new(&Durable::on(Arc::new(Os)), folder.path().to_owned());
-            requests.disk = Semaphore::new(disk_chunks).into();
+        let requests = requests_in(&folder, Durable::default());
+        for is_gzip in [true, false] {
             let (head, spooled) =
                 receive(&requests, if is_gzip { gzip(&plain) } else { plain.clone() }, is_gzip).await.unwrap();
             assert_eq!(spooled.outline, wants(1));
             assert!((spooled.whole)().collect().await.unwrap().to_bytes() == plain);
             assert_eq!(all_ids(&head, &spooled.outline, "want").await.unwrap().value.len(), 10_000);
-            assert_eq!(LongRequest::of(&head).unwrap().content.rest.len(), 4_usize.saturating_sub(disk_chunks));
         }
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(requests.store.staging_area()).unwrap().count(), 0);
     }
 
     #[tokio::test]
     async fn without_a_disk_requests_share_a_budget() {
-        let mut requests = LongRequests::new(&Durable::on(Arc::new(Os)), "/no/such/folder".into());
+        let folder = tempfile::tempdir().unwrap();
+        let disk = Arc::new(Faulty::new(Fault::Write));
+        let mut requests = requests_in(&folder, Durable::on(disk.clone()));
+        disk.begin();
         requests.overflow = Semaphore::new(5).into();
         let first = receive(&requests, wants(10_000), false).await.unwrap();
         assert!(matches!(receive(&requests, wants(10_000), false).await, Err(ServeError::Overloaded { .. })));
@@ -346,7 +320,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_gzip_stream_is_refused() {
-        let requests = LongRequests::new(&Durable::on(Arc::new(Os)), std::env::temp_dir());
+        let folder = tempfile::tempdir().unwrap();
+        let requests = requests_in(&folder, Durable::default());
         let packed = gzip(&wants(1_000));
         for body in [packed[..packed.len() - 20].to_vec(), [&packed[..], b"more"].concat()] {
             assert!(matches!(receive(&requests, body, true).await, Err(ServeError::Failed(_))));

@@ -10,12 +10,14 @@ use quick_cache::Weighter;
 use crate::{
     key::Key,
     provider::{Body, MountError, expiry::Lifetime, header_names::DOCUMENT},
-    providers::mirror::{
-        document::{Editor, Stored},
-        exchange::Exchange,
-        releases::{IndexFormat, Refused, Release},
-        site::short_hash,
-        spool::Spool,
+    providers::{
+        mirror::{
+            document::{Editor, Stored},
+            exchange::Exchange,
+            releases::{IndexFormat, Refused, Release},
+            site::short_hash,
+        },
+        parts::Spool,
     },
     util::memory::{Reservation, SharedCache},
 };
