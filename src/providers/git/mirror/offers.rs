@@ -27,7 +27,9 @@ impl FirstPacks {
 
     pub(super) fn offer<'a>(&'a self, key: &'a Key, wants: BTreeSet<ObjectId>) -> Offer<'a> {
         let wants = WantsDigest::of(&wants);
-        self.0.send_modify(|all| _ = all.insert(key.clone(), wants));
+        self.0.send_modify(|all| {
+            all.insert(key.clone(), wants);
+        });
         Offer(self, key)
     }
 }
@@ -40,6 +42,8 @@ impl WantsDigest {
 
 impl Drop for Offer<'_> {
     fn drop(&mut self) {
-        self.0.0.send_modify(|all| _ = all.remove(self.1));
+        self.0.0.send_modify(|all| {
+            all.remove(self.1);
+        });
     }
 }
