@@ -158,9 +158,9 @@ async fn long_fetches_take_bounded_memory_and_git_prints_their_limit() {
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
     assert!(peak.is_some_and(|kib: usize| kib << 10 < 24 * body.len() / 3), "{peak:?} KiB");
 
-    // git names each of its shallow commits.
+    // git names each of its shallow commits. It is slow unless their first bytes differ.
     let work = clone(node, &[]).await;
-    let commits = String::from_iter((1..1_400_000).map(|id: u64| format!("{id:040x}\n")));
+    let commits = String::from_iter((1..1_400_000).map(|id: u64| format!("{:08x}{id:032x}\n", id * 3_000)));
     std::fs::write(work.path.join(".git/shallow"), commits).unwrap();
     lab.push("refs/heads/main").await;
     let error = work.git(&["fetch"]).await.unwrap_err();

@@ -221,8 +221,14 @@ async fn clients_at_every_node_get_a_changed_or_cold_index_that_takes_75_s() {
     assert_eq!(origin.take_downloads("/demo"), 1);
 }
 
-#[tokio::test(start_paused = true)]
-async fn late_clients_and_those_of_lower_tiers_are_kept_waiting_too() {
+#[test]
+fn late_clients_and_those_of_lower_tiers_are_kept_waiting_too() {
+    // Each tier polls its upstream on the same stack. Without optimization, three exceed the default size.
+    std::thread::Builder::new().stack_size(8 << 20).spawn(read_through_three_tiers).unwrap().join().unwrap();
+}
+
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn read_through_three_tiers() {
     let origin = Origin::start().await;
     let upper = origin.cluster(1, "npm=URL max-age=1s", |_| {}).await;
     let middle = Nodes::start(1, &upper.router(), "npm=URL/npm").await;
