@@ -135,7 +135,7 @@ impl CircuitBreaker {
         self.isolated.remove(subject);
     }
 
-    /// Renews the isolation of `subject` after a failed probe, unless a response has ended it meanwhile.
+    /// Renews the isolation of `subject` after a failed probe, unless a response has already ended it.
     pub(crate) fn confirm_isolation(&mut self, now: Duration, subject: &Subject) {
         if self.isolated.get(subject, now).is_some() {
             self.isolate(now, subject);

@@ -40,7 +40,7 @@ impl Format {
         }
     }
 
-    /// Withholds a download until all of it has passed the check. Meanwhile it yields empty chunks, as a sign of progress.
+    /// Withholds a download until all of it has passed the check. Until then it yields empty chunks, as a sign of progress.
     pub(super) fn verify_whole(
         self,
         url: Url,
@@ -72,7 +72,7 @@ impl Format {
     }
 }
 
-/// Withholds a download until its start shows that it is no HTML page. Meanwhile it yields empty chunks, as a sign of progress.
+/// Withholds a download until its start shows that it is no HTML page. Until then it yields empty chunks, as a sign of progress.
 pub(super) fn refuse_html(url: Url, download: ByteStream<'static>) -> ByteStream<'static> {
     let once = |bytes: Bytes| stream::iter([Ok(bytes)]);
     let parts = stream::try_unfold(Some((url, download.fuse(), Vec::new())), move |state| async move {

@@ -120,7 +120,7 @@ impl MirrorFrontend {
         }
     }
 
-    /// Repeats a request for as long as only the download's duration makes it fail, or the deny rules change meanwhile.
+    /// Repeats a request for as long as only the download's duration makes it fail, or the deny rules change during an attempt.
     async fn wait(&self, key: &Key, request: &mut Parts, arrived: Instant, stage: Stage) -> Ended {
         let rules = || self.engine.site.cluster().map(|cluster| cluster.deny_rules()).unwrap_or_default();
         loop {

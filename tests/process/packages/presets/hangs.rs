@@ -333,7 +333,8 @@ async fn read_in_turn<'a>(node: &Node, paths: &[&'a str]) -> (u64, Vec<&'a str>)
 /// Runs jobs that read `paths`, `pause` seconds apart. Those with `hung` in their name hang, and the others take 2 s.
 async fn assert_only_the_first_job_waits(nodes: usize, paths: &[&str], pause: u64) {
     let origin = Registry::start().await;
-    let (hang, delay) = (Delay::default(), Delay::default());
+    let hang = Delay::default();
+    let delay = Delay::default();
     let cluster = Nodes::start(nodes, &delay.of(&hang.of(&origin.router)), "npm=URL max-age=1s").await;
     for path in paths.iter().filter(|path| !path.contains("absent")) {
         origin.publish(&path["/npm/".len()..], "1.0.0", "one");

@@ -175,10 +175,11 @@ fn request(path: &str, headers: &[(&str, &str)]) -> http::Request<Full<Bytes>> {
     request.body(Full::default()).unwrap()
 }
 
-/// Reads like a client that waits for the headers as long as `patience`, and then for each chunk as long as pip.
-async fn receive(node: &Node, request: http::Request<Full<Bytes>>, patience: Duration) -> Received {
+/// Reads like a client that waits for the headers as long as `header_timeout`, and then for each chunk as long as pip.
+async fn receive(node: &Node, request: http::Request<Full<Bytes>>, header_timeout: Duration) -> Received {
     let path = request.uri().to_string();
-    let response = timeout(patience, node.begin(request)).await.unwrap_or_else(|_| panic!("no headers for {path}"));
+    let response =
+        timeout(header_timeout, node.begin(request)).await.unwrap_or_else(|_| panic!("no headers for {path}"));
     let (head, mut body) = response.into_parts();
     let mut bytes = Vec::new();
     let is_complete = loop {

@@ -80,9 +80,11 @@ impl Origin {
         let size = self.content.len();
         let bounds = range.strip_prefix("bytes=").filter(|_| self.offers == Offers::Ranges);
         let (first, last) = bounds.map_or(("0", ""), |bounds| bounds.split_once('-').unwrap());
-        let (first, last) = (first.parse().unwrap(), last.parse().unwrap_or(size - 1));
+        let first = first.parse().unwrap();
+        let last = last.parse().unwrap_or(size - 1);
         let mut content = self.content.slice(first..=last);
-        let (length, content_range) = (content.len().to_string(), format!("bytes {first}-{last}/{size}"));
+        let length = content.len().to_string();
+        let content_range = format!("bytes {first}-{last}/{size}");
         let mut headers = vec![("content-length", &*length)];
         headers.extend((self.offers != Offers::Nothing).then_some(("etag", "\"1\"")));
         headers.extend((self.offers == Offers::Ranges).then_some(("accept-ranges", "bytes")));
