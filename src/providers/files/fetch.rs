@@ -32,9 +32,12 @@ use crate::{
         header_names::{DENIED, DOCUMENT, REMOVED},
         tier::OriginCall,
     },
-    providers::parts::{
-        Expected, STREAM_AFTER, is_intact,
-        multi_source::{self, FetchRange},
+    providers::{
+        origin::hedge,
+        parts::{
+            Expected, STREAM_AFTER, is_intact,
+            multi_source::{self, FetchRange},
+        },
     },
     util::header::header_value,
 };
@@ -184,8 +187,21 @@ impl Files {
         Ok(objects)
     }
 
-    /// Downloads one object, unless `held` is still current.
+    /// Downloads one object, unless `held` is still current. If the origin replaces it during the download, that starts over once.
     async fn object(
+        &self,
+        name: &Key,
+        held: Option<&Object>,
+        draft: &Draft,
+        context: &UpdateContext,
+    ) -> Result<Object, UpdateError> {
+        match self.download_object(name, held, draft, context).await {
+            Err(error) if hedge::is_replaced(&error) => self.download_object(name, held, draft, context).await,
+            result => result,
+        }
+    }
+
+    async fn download_object(
         &self,
         name: &Key,
         held: Option<&Object>,

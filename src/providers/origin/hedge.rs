@@ -16,6 +16,9 @@
 //!
 //! Only a call that [allows it](OriginCall::hedged) gets a second attempt, and that attempt gets none. It has a clock of its own, so
 //! it ends no failure unless it gets further than the first.
+//!
+//! If the second attempt finds that the origin has replaced the content, the body fails as [`replaced`] at once. New clients would
+//! otherwise join a download that is both stalled and outdated.
 
 use std::time::Duration;
 
@@ -41,6 +44,24 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 type Chunks<'a> = BoxStream<'a, Result<Bytes, UpdateError>>;
 
+const REPLACED: &str = "the origin has replaced the file during its download";
+
+/// What the second attempt of a body has found.
+pub(crate) enum Rest<'a> {
+    Bytes(Chunks<'a>),
+    /// The origin has another version, or none.
+    Replaced,
+}
+
+/// Returns the error of a body whose rest the origin no longer has. A new download may succeed.
+pub(crate) fn replaced() -> UpdateError {
+    UpdateError::Unavailable(REPLACED.to_owned())
+}
+
+pub(crate) fn is_replaced(error: &UpdateError) -> bool {
+    matches!(error, UpdateError::Unavailable(reason) if reason == REPLACED)
+}
+
 /// What a second attempt has to know about the bytes that the first has delivered.
 pub(crate) trait Delivered: Default + Send + 'static {
     fn add(&mut self, chunk: &[u8]);
@@ -60,19 +81,22 @@ pub(crate) async fn request<T, E>(
 /// Returns the next of `chunks`. If those are silent and `rest` is not, `rest` replaces them.
 pub(crate) async fn next_chunk<'a>(
     chunks: &mut Chunks<'a>,
-    rest: impl Future<Output = Option<Chunks<'a>>>,
+    rest: impl Future<Output = Option<Rest<'a>>>,
 ) -> Result<Option<Bytes>, UpdateError> {
     let first = chunks.try_next().map_ok(|chunk| (chunk, None));
     let second = async {
-        let mut rest = rest.await?.try_filter(|chunk| ready(!chunk.is_empty())).boxed();
+        let Rest::Bytes(rest) = rest.await? else { return Some((None, Some(Rest::Replaced))) };
+        let mut rest = rest.try_filter(|chunk| ready(!chunk.is_empty())).boxed();
         let chunk = rest.try_next().await.ok()?;
-        Some((chunk, Some(rest)))
+        Some((chunk, Some(Rest::Bytes(rest))))
     };
-    let (chunk, replacement) = request(first, second).await?;
-    if let Some(rest) = replacement {
-        let clock = OriginCall::clock();
-        clock.note_received();
-        *chunks = clock.time_stream(rest);
+    let (chunk, rest) = request(first, second).await?;
+    let Some(rest) = rest else { return Ok(chunk) };
+    let clock = OriginCall::clock();
+    clock.note_received();
+    match rest {
+        Rest::Bytes(rest) => *chunks = clock.time_stream(rest),
+        Rest::Replaced => return Err(replaced()),
     }
     Ok(chunk)
 }
@@ -80,7 +104,7 @@ pub(crate) async fn next_chunk<'a>(
 /// Yields `chunks`, and after a silence perhaps the `rest` that follows what they have delivered.
 pub(crate) fn stream<D: Delivered>(
     chunks: Chunks<'static>,
-    rest: impl Fn(&D) -> BoxFuture<'static, Option<Chunks<'static>>> + Send + 'static,
+    rest: impl Fn(&D) -> BoxFuture<'static, Option<Rest<'static>>> + Send + 'static,
 ) -> Chunks<'static> {
     let all = stream::try_unfold((chunks, D::default(), rest), |(mut chunks, mut delivered, mut rest)| async move {
         let second = {

@@ -12,7 +12,10 @@ use futures::{
     stream::{self, BoxStream},
 };
 
-use crate::{provider::UpdateError, providers::origin::hedge};
+use crate::{
+    provider::UpdateError,
+    providers::origin::hedge::{self, Rest},
+};
 
 /// The number of retries without progress, and the initial backoff, which doubles each time.
 const ATTEMPTS: u32 = 4;
@@ -33,6 +36,8 @@ struct Download<'a, F> {
 }
 
 /// Wraps `bytes` so that after an error they continue with `rest(offset)`. That is also their second attempt after a silence.
+///
+/// `rest` fails with [`UpdateError::NotFound`] if the origin no longer has this version. The bytes then fail as [`hedge::replaced`].
 pub(crate) fn resumable<'a, F>(name: String, bytes: ByteStream<'a>, rest: F) -> ByteStream<'a>
 where
     F: Fn(u64) -> BoxFuture<'a, Result<ByteStream<'a>, UpdateError>> + Send + 'a,
@@ -52,7 +57,13 @@ where
     async fn next(&mut self) -> Result<Option<Bytes>, UpdateError> {
         loop {
             let Self { rest, offset, bytes, .. } = self;
-            let second = async move { rest(*offset).await.ok() };
+            let second = async move {
+                match rest(*offset).await {
+                    Ok(bytes) => Some(Rest::Bytes(bytes)),
+                    Err(UpdateError::NotFound) => Some(Rest::Replaced),
+                    Err(_) => None,
+                }
+            };
             let error = match hedge::next_chunk(bytes, second).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(bytes)) => {
@@ -60,13 +71,14 @@ where
                     self.attempts = 0;
                     return Ok(Some(bytes));
                 }
+                Err(error) if hedge::is_replaced(&error) => return Err(error),
                 Err(error) => error,
             };
             self.resume(error).await?;
         }
     }
 
-    /// Retries with backoff. Fails with the original error, or immediately with a rate limit.
+    /// Retries with backoff. Fails with the original error, or immediately with a rate limit or a replaced version.
     async fn resume(&mut self, interruption: UpdateError) -> Result<(), UpdateError> {
         while self.attempts < ATTEMPTS {
             tokio::time::sleep(BACKOFF * 2u32.pow(self.attempts)).await;
@@ -78,6 +90,7 @@ where
                     return Ok(());
                 }
                 Err(error @ UpdateError::Later { .. }) => return Err(error),
+                Err(UpdateError::NotFound) => return Err(hedge::replaced()),
                 Err(error) => tracing::debug!(path = self.name, %error, "cannot resume the download"),
             }
         }

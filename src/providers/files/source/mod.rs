@@ -38,7 +38,10 @@ use crate::{
     providers::{
         Origin,
         credentials::scrub,
-        origin::{client::OriginHttp, hedge},
+        origin::{
+            client::OriginHttp,
+            hedge::{self, Rest},
+        },
         parts::resumable,
     },
     util::body::restarting,
@@ -203,15 +206,30 @@ impl Source {
             let web = web.clone();
             let path = path.clone();
             let metadata = metadata.clone();
-            async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) }
+            async move {
+                match web.read(&path).await {
+                    Ok(again) if again.metadata == metadata => Some(Rest::Bytes(again.bytes)),
+                    Ok(_) | Err(UpdateError::NotFound) => Some(Rest::Replaced),
+                    Err(_) => None,
+                }
+            }
         };
-        let after_error = again().boxed();
+        let after_error = again().map(|whole| match whole? {
+            Rest::Bytes(bytes) => Some(bytes),
+            Rest::Replaced => None,
+        });
         let bytes = hedge::stream(content.bytes, move |delivered: &Prefix| {
             let delivered = delivered.clone();
             let whole = again();
-            async move { delivered.strip_from(whole.await?).await }.boxed()
+            async move {
+                match whole.await? {
+                    Rest::Bytes(bytes) => delivered.strip_from(bytes).await.map(Rest::Bytes),
+                    Rest::Replaced => Some(Rest::Replaced),
+                }
+            }
+            .boxed()
         });
-        Content { bytes: restarting(bytes, after_error, 0), ..content }
+        Content { bytes: restarting(bytes, after_error.boxed(), 0), ..content }
     }
 
     async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {

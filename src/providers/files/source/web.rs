@@ -75,7 +75,7 @@ impl Web {
         }
     }
 
-    /// Reads the rest of an object, if it still has this `ETag`.
+    /// Reads the rest of an object, and fails with [`UpdateError::NotFound`] if it no longer has this `ETag`.
     pub(super) async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {
         let etag = header_value(etag)?;
         let range = header_value(&format!("bytes={offset}-"))?;
@@ -83,6 +83,10 @@ impl Web {
         let (url, response) = self.send(Method::GET, path, headers).await?;
         let cannot_resume = || UpdateError::Unavailable(format!("{} cannot resume the download", host(&url)));
         let is_same = response.headers().get(header::ETAG) == Some(&etag);
+        let is_other = response.status().is_success() && response.headers().contains_key(header::ETAG) && !is_same;
+        if is_other || response.status() == StatusCode::PRECONDITION_FAILED {
+            return Err(UpdateError::NotFound);
+        }
         // The server ignores ranges. After an error, a new download costs no more than skipping, but a silent one has no end yet.
         if response.status() == StatusCode::OK && is_same && OriginCall::is_attempt() {
             let content = content_of(response);

@@ -119,7 +119,7 @@ fn hedged(response: Body, http: OriginHttp, url: Url, request: Request<()>, enco
         let rest = async move {
             let command = command.await.ok()?;
             let second = successful(http.send(&url, request.map(|()| command)).await.ok()?).ok()?;
-            splice::rest_after(sent, chunks(second.into_body())).await
+            splice::rest_after(sent, chunks(second.into_body())).await.map(hedge::Rest::Bytes)
         };
         rest.boxed()
     });

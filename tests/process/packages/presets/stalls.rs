@@ -11,6 +11,7 @@ use axum::{Router, body::Body, response::Response};
 use bytes::Bytes;
 use futures::{StreamExt, future::join_all, stream};
 use http::request::Parts;
+use http_body_util::BodyExt;
 use tokio::time::{Instant, sleep};
 
 use super::nodes::Nodes;
@@ -31,7 +32,11 @@ enum Reply {
     PausesInBody(u64),
     Refuses(u16),
     OtherBytes,
+    /// Another version, or for a condition the status 412.
+    Replaced,
 }
+
+const REPLACEMENT: &str = "a new version";
 
 /// What the origin offers for resuming a download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,6 +107,8 @@ impl Origin {
             }
             Reply::Refuses(status) => return response(status, &[], ""),
             Reply::OtherBytes => noise(2, size).into(),
+            Reply::Replaced if bounds.is_some() => return response(412, &[], ""),
+            Reply::Replaced => return response(200, &[("etag", "\"2\"")], REPLACEMENT),
         };
         response(if bounds.is_some() { 206 } else { 200 }, &headers, body)
     }
@@ -128,6 +135,28 @@ async fn a_download_that_stalls_once_ends_after_20_s() {
         let origin = Origin::new(3 * SENT, offers, &[stall]);
         assert_eq!(origin.serve_all(1).await, 20, "{offers:?} {stall:?}");
         assert_eq!(origin.ranges(), ["", second], "{offers:?} {stall:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_download_starts_over_if_its_second_attempt_finds_a_new_version() {
+    for offers in [Offers::Ranges, Offers::TagOnly, Offers::Nothing] {
+        let replies = [Reply::PausesInBody(HANG), Reply::Replaced, Reply::Replaced, Reply::Replaced];
+        let origin = Origin::new(3 * SENT, offers, &replies);
+        let cluster = Nodes::start(1, &origin.router(), "files=URL").await;
+        let began = Instant::now();
+        let early = async {
+            let request = http::Request::get("/files/a").body(Default::default()).unwrap();
+            cluster.nodes[0].begin(request).await.into_body().collect().await.map(|body| body.to_bytes())
+        };
+        let late = async {
+            sleep(Duration::from_secs(21)).await;
+            let found = get(&cluster.nodes[0], "/files/a").await;
+            (found.body, began.elapsed().as_secs())
+        };
+        let (early, late) = tokio::join!(early, late);
+        assert!(early.is_err(), "{offers:?}: the client of the old version got {early:?}");
+        assert_eq!(late, (REPLACEMENT.into(), 21), "{offers:?}, by the paused clock");
     }
 }
 
