@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// Ends a check that the origin keeps working on. An update then finds out whether the key has changed.
-const WORKING_MAX: Duration = Duration::from_secs(600);
+pub(super) const WORKING_MAX: Duration = Duration::from_secs(600);
 
 /// Fetches a change that no request waits for any more.
 pub(super) type LateUpdate = Arc<dyn Fn(Option<DataVersion>) -> BoxFuture<'static, ()> + Send + Sync>;

@@ -13,11 +13,11 @@
 //! **Responses name their version**, so the entry node can detect an outdated one and try another holder. For a missing
 //! part, such as a commit, it tries the other holders, and then one of them asks the origin.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tracing::debug;
 
-use super::{failover, stall_probe::until_lost};
+use super::{failover, origin_check::WORKING_MAX, stall_probe::until_lost};
 use crate::{
     core::{
         router::{Awaits, Validated},
@@ -59,19 +59,23 @@ pub(super) async fn revalidate(
     unfinished
 }
 
+/// Returns the longest wait for the validation of a git listing. Its check may be queued behind another one.
+pub(super) fn listing_timeout(shared: &Shared) -> Duration {
+    2 * WORKING_MAX + shared.context.config.request_timeout
+}
+
 async fn call(
     shared: &Arc<Shared>,
     key: &Key,
     terms: &ValidationTerms,
     node: &NodeName,
 ) -> Result<Validated, CallError> {
-    let limit = shared.context.config.request_timeout;
     let call = terms.to_call(key, true);
     let reply = async {
         let peer = shared.peers.peer(node).await?;
         match terms.awaits {
-            Awaits::Copy => peer.call(call, limit).await,
-            Awaits::Listing => peer.call(ValidateListing(call), limit).await,
+            Awaits::Copy => peer.call(call, shared.context.config.request_timeout).await,
+            Awaits::Listing => peer.call(ValidateListing(call), listing_timeout(shared)).await,
         }
     };
     tokio::select! {

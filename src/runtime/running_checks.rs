@@ -77,6 +77,11 @@ impl<T> RunningChecks<T> {
         unanswered.map(|(_, series)| now.saturating_sub(series.began)).max().unwrap_or_default()
     }
 
+    /// Returns whether a check of `subject` is asking the origin, or reading its response.
+    pub(crate) fn is_running(&self, subject: &Subject) -> bool {
+        self.series().range(ids_of(subject)).any(|(_, series)| series.responded.is_some())
+    }
+
     fn series(&self) -> MutexGuard<'_, BTreeMap<SeriesId, Series>> {
         self.series.lock().expect("no panic under this lock")
     }

@@ -143,6 +143,9 @@ impl PeerService for PeerServer {
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
             Call::Progress(call) => Reply::Progress(shared.routing.running_updates.progress(&call.key)),
             Call::DownloadState(call) => Reply::Download(shared.routing.running_updates.download(&call.key)),
+            Call::IsChecking(calls::IsChecking { key, scope }) => {
+                Reply::IsChecking(shared.routing.validations.checks.is_running(&(key, scope)))
+            }
             Call::Events(calls::Events { after, key, timeout_ms }) => {
                 Reply::Events(events::tell(shared, after, key.as_ref(), millis(timeout_ms)).await)
             }

@@ -142,6 +142,13 @@ pub(crate) struct DownloadState {
     pub(crate) key: Key,
 }
 
+/// Asks a holder whether it is checking these references against the origin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IsChecking {
+    pub(crate) key: Key,
+    pub(crate) scope: Scope,
+}
+
 /// Asks a holder of the key to have this at least, and to ask the origin for it if need be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Renew {
@@ -517,6 +524,7 @@ pub(crate) enum Call {
     Suspect(Suspect),
     LastConfirmed(LastConfirmed),
     DownloadState(DownloadState),
+    IsChecking(IsChecking),
 }
 
 impl Call {
@@ -524,7 +532,7 @@ impl Call {
     pub(crate) fn for_revision(self, revision: u16) -> Option<Self> {
         match self {
             call if revision >= REVISION_REMOVALS => Some(call),
-            Self::LastConfirmed(_) | Self::DownloadState(_) => None,
+            Self::LastConfirmed(_) | Self::DownloadState(_) | Self::IsChecking(_) => None,
             Self::Intend(Intend { mut records }) => {
                 records.retain(|record| !is_removal(record));
                 (!records.is_empty()).then_some(Self::Intend(Intend { records }))
@@ -582,6 +590,7 @@ pub(crate) enum Reply {
     HasFailed(bool),
     AgeMs(Option<u64>),
     Download(Option<RunningDownload>),
+    IsChecking(bool),
 }
 
 impl Reply {
@@ -669,6 +678,7 @@ requests! {
     Call::Suspect(Suspect) => Reply::Noted(()),
     Call::LastConfirmed(LastConfirmed) => Reply::AgeMs(Option<u64>),
     Call::DownloadState(DownloadState) => Reply::Download(Option<RunningDownload>),
+    Call::IsChecking(IsChecking) => Reply::IsChecking(bool),
     Call::Space(Space) => Reply::Space(SpacePage),
     Call::Stays(Stays) => Reply::Stays(bool),
     Call::Missed(Missed) => Reply::MissNoted(()),
@@ -734,8 +744,11 @@ mod tests {
     #[test]
     fn the_last_release_gets_no_call_that_it_does_not_know() {
         let key = Key::new("a/b").unwrap();
-        for call in [Call::from(DownloadState { key: key.clone() }), LastConfirmed { key, scope: Scope::all() }.into()]
-        {
+        for call in [
+            Call::from(DownloadState { key: key.clone() }),
+            IsChecking { key: key.clone(), scope: Scope::all() }.into(),
+            LastConfirmed { key, scope: Scope::all() }.into(),
+        ] {
             assert_eq!(call.clone().for_revision(REVISION_REMOVALS - 1), None);
             assert_eq!(call.clone().for_revision(REVISION_REMOVALS), Some(call));
         }

@@ -9,7 +9,7 @@ pub(crate) const REVISION: u16 = 16;
 /// The oldest revision that a node accepts in a hello: that of release 0.7.0.
 pub(crate) const REVISION_OLDEST: u16 = 15;
 
-/// The first revision that knows `LastConfirmed`, `DownloadState`, `Intent::Remove` and `Intent::Restore`.
+/// The first revision that knows `LastConfirmed`, `DownloadState`, `IsChecking`, `Intent::Remove` and `Intent::Restore`.
 pub(crate) const REVISION_REMOVALS: u16 = 16;
 
 /// Largest gossip message, in bytes, before and after decompression: chitchat's own limit for a UDP

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use http::{HeaderValue, Response};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::timeout;
 
-use super::state::{Router, ValidationState};
+use super::{
+    slow_listing::until_deadline,
+    state::{Router, ValidationState},
+};
 use crate::{
     core::router::{Awaits, Requirement, StaleReason, Validated},
     key::{Key, NodeName},
@@ -53,7 +56,7 @@ impl Router {
         let validated = tokio::select! {
             // The call to a holder times out at the same moment, and the next holder would then download a change again.
             biased;
-            () = sleep_until(self.deadline) => Err(()),
+            () = until_deadline(&self.shared, &self.key, &terms, &mut self.deadline) => Err(()),
             validated = without_slot(validated) => Ok(validated),
         };
         if let Ok(Some((_, outcome))) = &validated {

@@ -6,6 +6,7 @@
 //! | `steps` | the direct local path, and the loop over all other steps |
 //! | `affinity` | one holder for expensive responses |
 //! | `freshness` | validation before holders are tried |
+//! | `slow_listing` | more time for a git listing whose check is still running |
 //! | `hedge` | trying holders, with failover and hedging |
 //! | `miss` | fetching a key, or a part of it, that no holder has |
 //! | `wants` | a git fetch that no holder can serve yet |
@@ -34,6 +35,7 @@ mod affinity;
 mod freshness;
 mod hedge;
 mod miss;
+mod slow_listing;
 mod state;
 mod steps;
 mod wants;

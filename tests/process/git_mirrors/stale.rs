@@ -36,6 +36,20 @@ async fn a_listing_waits_for_a_slow_origin() {
 }
 
 #[tokio::test]
+async fn a_listing_waits_for_a_check_that_outlasts_the_request_timeout() {
+    let upstream = Upstream::start().await;
+    upstream.create(REPO, &[("file", b"first")]).await;
+    let settings = QUICK.replace("25s", "6s") + "replicas = 1\n";
+    let cluster = Cluster::start(2, &settings, &["--git", &upstream.git_template()]).await;
+    cluster.nodes[0].ask(&["update", REPO, "--wait"]).await.unwrap();
+    upstream.set_delay(Duration::from_secs(8));
+    // One node is the holder, and the other has to ask it.
+    for response in join_all(cluster.nodes.iter().map(|node| listing(node, REPO))).await {
+        assert_eq!(response.header("x-datad-validation"), "fresh", "{}", response.text());
+    }
+}
+
+#[tokio::test]
 async fn a_listing_is_stale_after_a_hang_until_the_origin_responds() {
     let upstream = Upstream::start().await;
     upstream.create(REPO, &[("file", b"first")]).await;
