@@ -10,6 +10,7 @@
 //! of a link only to the link's host.
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, future::ready};
 use headers::{ContentRange, HeaderMapExt};
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use url::Url;
@@ -143,14 +144,19 @@ impl<'a> Server<'a> {
     /// Streams the object at `link`, starting at `offset`.
     ///
     /// # Errors
-    /// The request fails, or the server ignores the offset.
+    /// The request fails, or the server sends a later range.
     pub(super) async fn read(&self, link: &Download, offset: u64) -> Result<ByteStream<'static>, UpdateError> {
         let response = self.follow(link, offset).await?;
         let range = response.headers().typed_get::<ContentRange>().and_then(|range| range.bytes_range());
-        if range.map_or(0, |(first, _)| first) != offset {
-            return Err(self.unusable("the wrong range of an object"));
-        }
-        Ok(chunks(response.into_body()))
+        let first = range.map_or(0, |(first, _)| first);
+        // A server may ignore the range. The object's hash shows whether its bytes are the same.
+        let mut surplus = offset.checked_sub(first).ok_or_else(|| self.unusable("the wrong range of an object"))?;
+        let rest = chunks(response.into_body()).try_filter_map(move |mut chunk| {
+            let skipped = chunk.split_to(surplus.min(chunk.len() as u64) as usize);
+            surplus -= skipped.len() as u64;
+            ready(Ok(Some(chunk).filter(|chunk| !chunk.is_empty())))
+        });
+        Ok(rest.boxed())
     }
 
     async fn follow(&self, download: &Download, offset: u64) -> Result<Response<Body>, UpdateError> {
