@@ -3,13 +3,14 @@
 //! The cache is keyed by repository as well as by id, or a client could read another repository's objects.
 
 use std::{
-    hash::{BuildHasherDefault, DefaultHasher},
-    path::{Path, PathBuf},
+    ffi::{OsStr, OsString},
+    path::Path,
 };
 
 use bytes::Bytes;
+use foldhash::quality::FixedState;
 use quick_cache::{
-    OptionsBuilder, Weighter,
+    Equivalent, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
 
@@ -30,14 +31,28 @@ const ENTRY_BYTES: u64 = 200;
 pub(crate) struct Objects {
     pool: CatFilePool,
     /// The hasher is fixed to keep the simulator deterministic.
-    cache: Cache<(PathBuf, ObjectId), Object, BySize, BuildHasherDefault<DefaultHasher>>,
+    cache: Cache<Name, Object, BySize, FixedState>,
+}
+
+/// The folder of a mirror, and an object in it. A `Path` would be parsed for each hash and each comparison.
+#[derive(PartialEq, Eq, Hash)]
+struct Name(OsString, ObjectId);
+
+/// Looks up a [`Name`] without an allocation.
+#[derive(Hash)]
+struct Lookup<'a>(&'a OsStr, ObjectId);
+
+impl Equivalent<Name> for Lookup<'_> {
+    fn equivalent(&self, name: &Name) -> bool {
+        self.1 == name.1 && self.0 == name.0
+    }
 }
 
 #[derive(Clone)]
 struct BySize;
 
-impl Weighter<(PathBuf, ObjectId), Object> for BySize {
-    fn weight(&self, _: &(PathBuf, ObjectId), object: &Object) -> u64 {
+impl Weighter<Name, Object> for BySize {
+    fn weight(&self, _: &Name, object: &Object) -> u64 {
         ENTRY_BYTES + object.content.as_ref().map_or(0, |content| content.len() as u64)
     }
 }
@@ -50,13 +65,14 @@ impl Objects {
             .estimated_items_capacity(50_000)
             .build();
         let options = options.expect("all required options are set");
-        let cache = Cache::with_options(options, BySize, BuildHasherDefault::default(), DefaultLifecycle::default());
+        let cache = Cache::with_options(options, BySize, FixedState::default(), DefaultLifecycle::default());
         Self { pool, cache }
     }
 
     /// Returns the type and size of each object, or `None` for a missing one.
     pub(crate) async fn infos(&self, folder: &Path, ids: &[ObjectId]) -> Result<Vec<Option<ObjectInfo>>, ServeError> {
-        let mut infos: Vec<_> = ids.iter().map(|id| Some(self.cache.get(&(folder.to_owned(), *id))?.info)).collect();
+        let mut infos: Vec<_> =
+            ids.iter().map(|id| Some(self.cache.get(&Lookup(folder.as_os_str(), *id))?.info)).collect();
         let misses: Vec<usize> = (0..ids.len()).filter(|at| infos[*at].is_none()).collect();
         if misses.is_empty() {
             return Ok(infos);
@@ -67,7 +83,7 @@ impl Objects {
             // git takes an id of the other hash algorithm for an abbreviation or a reference.
             if let Some(object) = object.filter(|object| object.info.id == ids[at]) {
                 infos[at] = Some(object.info);
-                self.cache.insert((folder.to_owned(), ids[at]), object);
+                self.cache.insert(Name(folder.into(), ids[at]), object);
             }
         }
         Ok(infos)
@@ -75,12 +91,12 @@ impl Objects {
 
     /// Returns the content of an object whose size the caller has checked.
     pub(crate) async fn content(&self, folder: &Path, id: ObjectId) -> Result<Option<Bytes>, ServeError> {
-        if let Some(content) = self.cache.get(&(folder.to_owned(), id)).and_then(|object| object.content) {
+        if let Some(content) = self.cache.get(&Lookup(folder.as_os_str(), id)).and_then(|object| object.content) {
             return Ok(Some(content));
         }
         let Some(object) = self.query(folder, Mode::Content, id.to_string()).await? else { return Ok(None) };
         if object.info.kind != Kind::Blob {
-            self.cache.insert((folder.to_owned(), id), object.clone());
+            self.cache.insert(Name(folder.into(), id), object.clone());
         }
         Ok(object.content)
     }
@@ -103,7 +119,7 @@ impl Objects {
 
     pub(super) fn invalidate(&self, folder: &Path) {
         self.pool.invalidate(folder);
-        self.cache.retain(|(cached, _), _| cached != folder);
+        self.cache.retain(|Name(cached, _), _| Path::new(cached) != folder);
     }
 
     async fn query(&self, folder: &Path, mode: Mode, name: String) -> Result<Option<Object>, ServeError> {
