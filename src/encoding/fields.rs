@@ -3,9 +3,11 @@
 //! The encoded bytes cannot tell that: they lack what `skip_serializing_if` omits, and a map looks like a struct. A serializer sees
 //! both differences. Durable actors store the result, so the hashes must not change.
 
-use std::{collections::BTreeMap, hash::Hasher};
+use std::{borrow::Cow, collections::BTreeMap, hash::Hasher};
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
@@ -56,6 +58,19 @@ struct Path {
     depth: u8,
 }
 
+impl Path {
+    fn hash_with(self, name: &[u8]) -> u64 {
+        let mut hasher = SipHasher13::new_with_keys(self.hash, 0);
+        hasher.write(name);
+        hasher.finish()
+    }
+
+    /// Returns the path of what the field or variant with this hash contains.
+    fn inner(self, hash: u64) -> Self {
+        if self.depth < DEPTH_MAX { Self { hash, depth: self.depth + 1 } } else { self }
+    }
+}
+
 /// A value that is null and is encoded as the value of a map entry.
 #[derive(Clone, Copy)]
 pub(super) enum NullEntry {
@@ -81,11 +96,21 @@ pub(super) struct Census {
     pub(super) unset: BTreeMap<u32, Unset>,
     /// These are in the order of the encoding.
     pub(super) null_entries: Vec<NullEntry>,
+    /// The paths that end with a name of the program's, until the walk has ended.
+    named: HashMap<NamedPath, Tally, FixedState>,
     frames: Vec<Frame>,
     /// What the current value is, if it turns out to be null.
     entry: Option<NullEntry>,
     /// The name of the latest field.
-    name: Vec<u8>,
+    name: Cow<'static, str>,
+}
+
+/// The hash of a path's parent, and the address and length of its last name. The elements of a list repeat these, so each is hashed once.
+type NamedPath = (u64, usize, usize);
+
+struct Tally {
+    hash: u64,
+    count: u32,
 }
 
 #[derive(Default)]
@@ -106,32 +131,41 @@ impl Census {
     pub(super) fn of(value: &dyn Walkable) -> Self {
         let mut census = Self { frames: Vec::with_capacity(8), ..Self::default() };
         walk::observe(value, &mut census);
+        for Tally { hash, count } in std::mem::take(&mut census.named).into_values() {
+            *census.counts.entry(hash as u32).or_default() += count;
+        }
         census
     }
 
-    /// Counts a field or variant. Returns its hash, and the path of what it contains.
-    fn count(&mut self, parent: Path, name: &[u8]) -> (u32, Path) {
-        let mut hasher = SipHasher13::new_with_keys(parent.hash, 0);
-        hasher.write(name);
-        let hash = hasher.finish();
+    /// Counts a field or variant. Returns the hash of its path.
+    fn count(&mut self, parent: Path, name: &[u8]) -> u64 {
+        let hash = parent.hash_with(name);
         *self.counts.entry(hash as u32).or_default() += 1;
-        let inner = if parent.depth < DEPTH_MAX { Path { hash, depth: parent.depth + 1 } } else { parent };
-        (hash as u32, inner)
+        hash
     }
 
-    fn enter_field(&mut self, parent: Path, name: &str) -> Path {
-        let (hash, path) = self.count(parent, name.as_bytes());
-        self.entry = Some(NullEntry::Field(hash));
-        self.name.clear();
-        self.name.extend_from_slice(name.as_bytes());
-        path
+    /// Like [`Self::count`], but faster for a name that recurs.
+    fn count_named(&mut self, parent: Path, name: &'static str) -> u64 {
+        let tally = self.named.entry((parent.hash, name.as_ptr().addr(), name.len()));
+        let tally = tally.or_insert_with(|| Tally { hash: parent.hash_with(name.as_bytes()), count: 0 });
+        tally.count += 1;
+        tally.hash
+    }
+
+    fn enter_field(&mut self, hash: u64, name: Cow<'static, str>) {
+        self.entry = Some(NullEntry::Field(hash as u32));
+        self.name = name;
     }
 
     fn enter_map_value(&mut self, parent: Path) -> Path {
         self.entry = Some(NullEntry::Other);
         let Some(key) = self.frames.last_mut().and_then(|frame| frame.key.take()) else { return parent };
         let name = key.json.trim_matches('"');
-        if key.is_field { self.enter_field(parent, name) } else { self.count(parent, name.as_bytes()).1 }
+        let hash = self.count(parent, name.as_bytes());
+        if key.is_field {
+            self.enter_field(hash, name.to_owned().into());
+        }
+        parent.inner(hash)
     }
 
     fn path(&self) -> Path {
@@ -149,9 +183,13 @@ impl Observer for Census {
             Part::Element => self.entry = None,
             Part::Position(index) => {
                 self.entry = None;
-                path = self.count(path, &index.to_be_bytes()).1;
+                path = path.inner(self.count(path, &index.to_be_bytes()));
             }
-            Part::Field(name) => path = self.enter_field(path, name),
+            Part::Field(name) => {
+                let hash = self.count_named(path, name);
+                self.enter_field(hash, name.into());
+                path = path.inner(hash);
+            }
             Part::Key(to_json) => {
                 self.entry = None;
                 if let Some(frame) = self.frames.last_mut().filter(|frame| frame.is_flattened) {
@@ -163,12 +201,22 @@ impl Observer for Census {
         self.frames.push(Frame { path, ..Frame::default() });
     }
 
+    fn leaf(&mut self, part: Part<'_>, slot: Slot, scalar: Scalar<'_>) {
+        match part {
+            Part::Field(name) if !scalar.is_null() => {
+                self.count_named(self.path(), name);
+            }
+            Part::Element | Part::Some if !scalar.is_null() => {}
+            _ => walk::report_leaf(self, part, slot, scalar),
+        }
+    }
+
     fn leave(&mut self) {
         self.frames.pop();
     }
 
     fn variant(&mut self, name: &'static str) {
-        let (_, path) = self.count(self.path(), name.as_bytes());
+        let path = self.path().inner(self.count_named(self.path(), name));
         if let Some(frame) = self.frames.last_mut() {
             frame.path = path;
         }
@@ -185,7 +233,7 @@ impl Observer for Census {
         self.null_entries.push(entry);
         if let NullEntry::Field(hash) = entry {
             let unset = self.unset.entry(hash).or_default();
-            unset.name.clone_from(&self.name);
+            self.name.as_bytes().clone_into(&mut unset.name);
             unset.nulls += 1;
         }
     }
@@ -195,8 +243,8 @@ impl Observer for Census {
     }
 
     fn skipped(&mut self, name: &'static str) {
-        let (hash, _) = self.count(self.path(), name.as_bytes());
-        self.unset.entry(hash).or_default().skips += 1;
+        let hash = self.count_named(self.path(), name);
+        self.unset.entry(hash as u32).or_default().skips += 1;
     }
 
     fn summarize_numbers(&mut self, _: usize, _: usize) -> bool {

@@ -22,6 +22,11 @@ pub(super) trait Observer {
     fn scalar(&mut self, scalar: Scalar<'_>);
     fn is_human_readable(&self) -> bool;
 
+    /// Reports a part that is only a scalar. Most parts are, so an observer may have a shorter way.
+    fn leaf(&mut self, part: Part<'_>, slot: Slot, scalar: Scalar<'_>) {
+        report_leaf(self, part, slot, scalar);
+    }
+
     /// Returns whether the walk has to end, before it exhausts the stack.
     fn is_too_deep(&self) -> bool {
         false
@@ -36,6 +41,13 @@ pub(super) trait Observer {
     fn summarize_numbers(&mut self, _count: usize, _size_bytes: usize) -> bool {
         false
     }
+}
+
+/// Reports a scalar part in single steps.
+pub(super) fn report_leaf(observer: &mut (impl Observer + ?Sized), part: Part<'_>, slot: Slot, scalar: Scalar<'_>) {
+    observer.enter(part, slot);
+    observer.scalar(scalar);
+    observer.leave();
 }
 
 /// The role of a value in the enclosing one.
@@ -133,6 +145,12 @@ pub(super) enum Scalar<'a> {
     Bytes(&'a [u8]),
 }
 
+impl Scalar<'_> {
+    pub(super) fn is_null(self) -> bool {
+        matches!(self, Self::None | Self::Unit(_))
+    }
+}
+
 /// A value of any serializable type.
 pub(super) trait Walkable {
     fn walk(&self, observer: &mut dyn Observer);
@@ -140,7 +158,7 @@ pub(super) trait Walkable {
 
 impl<T: Serialize> Walkable for T {
     fn walk(&self, observer: &mut dyn Observer) {
-        let _ = Walk::new(observer).part(Part::Root, self);
+        let _ = Parts::new(observer).part(Part::Root, self);
     }
 }
 
@@ -157,37 +175,75 @@ enum Visit {
     Nothing,
 }
 
-/// The serializer at one place in a value.
+/// The serializer of one value.
 struct Walk<'a> {
+    observer: &'a mut dyn Observer,
+    /// The part that the value is. The numbers of a list have none.
+    place: Option<&'a (Part<'a>, Slot)>,
+}
+
+/// The serializer of a value's parts.
+struct Parts<'a> {
     observer: &'a mut dyn Observer,
     /// The position within a tuple struct.
     index: u32,
 }
 
 impl<'a> Walk<'a> {
+    fn scalar(self, scalar: Scalar<'_>) -> Result<(), Error> {
+        match self.place {
+            Some((part, slot)) => self.observer.leaf(*part, *slot, scalar),
+            None => self.observer.scalar(scalar),
+        }
+        Ok(())
+    }
+
+    /// Begins a value that is no scalar, with its variant if it has one. [`Parts::leave`] ends it.
+    fn enter(self, variant: Option<&'static str>) -> Result<Parts<'a>, Error> {
+        if self.observer.is_too_deep() {
+            return Err(Error);
+        }
+        let (part, slot) = self.place.ok_or(Error)?;
+        self.observer.enter(*part, *slot);
+        if let Some(variant) = variant {
+            self.observer.variant(variant);
+        }
+        Ok(Parts::new(self.observer))
+    }
+
+    fn open(self, variant: Option<&'static str>, shape: Shape) -> Result<Parts<'a>, Error> {
+        let parts = self.enter(variant)?;
+        parts.observer.open(shape);
+        Ok(parts)
+    }
+
+    /// Reports a value that has one inner part.
+    fn wrap<T: Serialize + ?Sized>(
+        self,
+        variant: Option<&'static str>,
+        part: Part<'_>,
+        value: &T,
+    ) -> Result<(), Error> {
+        let mut parts = self.enter(variant)?;
+        parts.part(part, value)?;
+        parts.leave()
+    }
+}
+
+impl<'a> Parts<'a> {
     fn new(observer: &'a mut dyn Observer) -> Self {
         Self { observer, index: 0 }
     }
 
     fn part<T: Serialize + ?Sized>(&mut self, part: Part<'_>, value: &T) -> Result<(), Error> {
-        if self.observer.is_too_deep() {
-            return Err(Error);
-        }
         let address = (&raw const *value).addr();
-        self.observer.enter(part, Slot { type_name: type_name::<T>(), size_bytes: size_of_val(value), address });
-        let result = value.serialize(Walk::new(self.observer));
+        let slot = Slot { type_name: type_name::<T>(), size_bytes: size_of_val(value), address };
+        value.serialize(Walk { observer: self.observer, place: Some(&(part, slot)) })
+    }
+
+    fn leave(self) -> Result<(), Error> {
         self.observer.leave();
-        result
-    }
-
-    fn scalar(self, scalar: Scalar<'_>) -> Result<(), Error> {
-        self.observer.scalar(scalar);
         Ok(())
-    }
-
-    fn open(self, shape: Shape) -> Result<Self, Error> {
-        self.observer.open(shape);
-        Ok(self)
     }
 
     /// Opens a list. Returns how to report its elements.
@@ -218,16 +274,16 @@ macro_rules! integers {
     };
 }
 
-impl Serializer for Walk<'_> {
+impl<'a> Serializer for Walk<'a> {
     type Ok = ();
     type Error = Error;
-    type SerializeSeq = Self;
-    type SerializeTuple = Self;
-    type SerializeTupleStruct = Self;
-    type SerializeTupleVariant = Self;
-    type SerializeMap = Self;
-    type SerializeStruct = Self;
-    type SerializeStructVariant = Self;
+    type SerializeSeq = Parts<'a>;
+    type SerializeTuple = Parts<'a>;
+    type SerializeTupleStruct = Parts<'a>;
+    type SerializeTupleVariant = Parts<'a>;
+    type SerializeMap = Parts<'a>;
+    type SerializeStruct = Parts<'a>;
+    type SerializeStructVariant = Parts<'a>;
 
     integers!(serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_i128: i128);
     integers!(serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, serialize_u128: u128);
@@ -269,56 +325,55 @@ impl Serializer for Walk<'_> {
         self.scalar(Scalar::Unit(name))
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(mut self, value: &T) -> Result<(), Error> {
-        self.part(Part::Some, value)
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
+        self.wrap(None, Part::Some, value)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(mut self, name: &'static str, value: &T) -> Result<(), Error> {
-        self.part(Part::Newtype(name), value)
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Result<(), Error> {
+        self.wrap(None, Part::Newtype(name), value)
     }
 
     fn serialize_unit_variant(self, _: &str, _: u32, variant: &'static str) -> Result<(), Error> {
-        self.observer.variant(variant);
-        Ok(())
+        self.enter(Some(variant))?.leave()
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
-        mut self,
+        self,
         _: &str,
         _: u32,
         variant: &'static str,
         value: &T,
     ) -> Result<(), Error> {
-        self.observer.variant(variant);
-        self.part(Part::Content, value)
+        self.wrap(Some(variant), Part::Content, value)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Error> {
-        self.open(Shape::List(None))
+    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, Error> {
+        self.open(None, Shape::List(None))
     }
 
-    fn collect_seq<I: IntoIterator<Item: Serialize>>(mut self, collection: I) -> Result<(), Error> {
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, collection: I) -> Result<(), Error> {
         let elements = collection.into_iter();
-        let visit = self.open_list(type_name::<I>(), type_name::<I::Item>(), elements.size_hint().0);
+        let mut parts = self.enter(None)?;
+        let visit = parts.open_list(type_name::<I>(), type_name::<I::Item>(), elements.size_hint().0);
         if visit == Visit::Nothing {
-            return Ok(());
+            return parts.leave();
         }
         for element in elements {
             if visit == Visit::Scalars {
-                element.serialize(Walk::new(self.observer))?;
+                element.serialize(Walk { observer: parts.observer, place: None })?;
             } else {
-                self.part(Part::Element, &element)?;
+                parts.part(Part::Element, &element)?;
             }
         }
-        Ok(())
+        parts.leave()
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Self, Error> {
-        self.open(Shape::Tuple)
+    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, Error> {
+        self.open(None, Shape::Tuple)
     }
 
-    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Self, Error> {
-        self.open(Shape::Struct(name))
+    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, Error> {
+        self.open(None, Shape::Struct(name))
     }
 
     fn serialize_tuple_variant(
@@ -327,28 +382,28 @@ impl Serializer for Walk<'_> {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Self, Error> {
-        self.observer.variant(variant);
-        self.open(Shape::Struct(name))
+    ) -> Result<Parts<'a>, Error> {
+        self.open(Some(variant), Shape::Struct(name))
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Self, Error> {
+    fn serialize_map(self, length: Option<usize>) -> Result<Parts<'a>, Error> {
         // Real maps know their length.
-        self.open(if length.is_some() { Shape::Map(None) } else { Shape::Flattened })
+        self.open(None, if length.is_some() { Shape::Map(None) } else { Shape::Flattened })
     }
 
-    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(mut self, map: I) -> Result<(), Error> {
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(self, map: I) -> Result<(), Error> {
         let entries = map.into_iter();
-        self.open_map(type_name::<I>(), entries.size_hint());
+        let mut parts = self.enter(None)?;
+        parts.open_map(type_name::<I>(), entries.size_hint());
         for (key, value) in entries {
-            ser::SerializeMap::serialize_key(&mut self, &key)?;
-            self.part(Part::Value, &value)?;
+            ser::SerializeMap::serialize_key(&mut parts, &key)?;
+            parts.part(Part::Value, &value)?;
         }
-        Ok(())
+        parts.leave()
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Self, Error> {
-        self.open(Shape::Struct(name))
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, Error> {
+        self.open(None, Shape::Struct(name))
     }
 
     fn serialize_struct_variant(
@@ -357,9 +412,8 @@ impl Serializer for Walk<'_> {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Self, Error> {
-        self.observer.variant(variant);
-        self.open(Shape::Struct(name))
+    ) -> Result<Parts<'a>, Error> {
+        self.open(Some(variant), Shape::Struct(name))
     }
 }
 
@@ -370,14 +424,14 @@ macro_rules! compound {
         compound!($second { $($methods)* });
     };
     ($name:ident { $($methods:item)* }) => {
-        impl ser::$name for Walk<'_> {
+        impl ser::$name for Parts<'_> {
             type Ok = ();
             type Error = Error;
 
             $($methods)*
 
             fn end(self) -> Result<(), Error> {
-                Ok(())
+                self.leave()
             }
         }
     };
