@@ -209,12 +209,59 @@ fn common_members(block: &Block) -> TokenStream {
         let conditions = named(&constant.attrs, &["cfg"]);
         quote!(#(#conditions)* #const_token #ident: #ty = <#actor>::#ident #semi_token)
     });
+    let plain = plain_checks(block);
     quote! {
         const NAME: &'static str = #name;
         #(#constants)*
         type Id = #id;
         type Request = __Request;
+        #plain
     }
+}
+
+/// Writes the functions that tell which requests and replies have only numbers, strings and bytes.
+fn plain_checks(block: &Block) -> TokenStream {
+    let support = block.support();
+    let value = local("value");
+    let requests = block.methods.iter().filter_map(|method| plain_request_arm(block, method));
+    let replies = block.methods.iter().map(|Method { name, conditions, .. }| {
+        let variant = variant_name(name);
+        quote!(#(#conditions)* __Reply::#variant(#value) => #support::Plain::of(#value),)
+    });
+    quote! {
+        fn plain_request(#value: &__Request) -> ::core::option::Option<#support::Plain> {
+            match #value {
+                #(#requests)*
+                #[allow(unreachable_patterns)]
+                _ => ::core::option::Option::None,
+            }
+        }
+
+        fn plain_reply(#value: &__Reply) -> ::core::option::Option<#support::Plain> {
+            match #value {
+                #(#replies)*
+                __Reply::__Error(_) => ::core::option::Option::None,
+            }
+        }
+    }
+}
+
+/// Returns `None` for a method whose arguments have serde attributes, because those may change a value of any type.
+fn plain_request_arm(block: &Block, method: &Method) -> Option<TokenStream> {
+    if method.arguments().any(|argument| !argument.serde.is_empty()) {
+        return None;
+    }
+    let support = block.support();
+    let conditions = &method.conditions;
+    let variant = variant_name(&method.name);
+    let fields = Vec::from_iter(method.arguments().map(|argument| &argument.name));
+    let values = Vec::from_iter((0..fields.len()).map(|place| local(&format!("argument_{place}"))));
+    Some(quote! {
+        #(#conditions)*
+        __Request::#variant { #(#fields: #values),* } => {
+            ::core::option::Option::Some(<#support::Plain as ::core::default::Default>::default() #(+ #support::Plain::of(#values)?)*)
+        }
+    })
 }
 
 fn dispatch(block: &Block) -> TokenStream {

@@ -35,6 +35,8 @@ pub(crate) struct Digest {
     pub(super) has_null_in_some: bool,
     /// How many structs, enums, lists and maps lie within each other. Counting ends beyond the limit.
     pub(super) depth: u16,
+    /// The size of its byte strings, without those that are text in JSON.
+    pub(super) binary_bytes: usize,
 }
 
 impl Digest {
@@ -48,6 +50,7 @@ impl Digest {
         if hasher.depends_on_format.get() {
             hasher.is_human_readable = true;
             hasher.frames.clear();
+            hasher.digest.binary_bytes = 0;
             walk::observe(value, &mut hasher);
         }
         hasher.digest
@@ -74,6 +77,43 @@ fn is_sequence(shape: Shape, slot: Slot) -> bool {
 
 fn mix(hash: u64, data: impl Hash) -> u64 {
     FixedState::default().hash_one((hash, data))
+}
+
+/// Tells apart what is hashed in the same place.
+#[derive(Clone, Copy)]
+enum Tag {
+    Name = 2,
+    Variant,
+    Struct,
+    Tuple,
+    List,
+    Map,
+    None,
+    Unit,
+    Integer,
+    Float,
+    Text,
+    Bytes,
+}
+
+impl Tag {
+    fn with(self, data: impl Hash) -> u64 {
+        mix(self as u64, data)
+    }
+
+    /// This is a fraction of the work of [`Self::with`], and enough for what is mixed again.
+    fn with_name(self, name: &str) -> u64 {
+        foldhash::fast::FixedState::default().hash_one(name) ^ self as u64
+    }
+}
+
+/// Returns the hash with which a part starts.
+fn hash_of_role(part: Part<'_>) -> u64 {
+    match part {
+        Part::Some => 1,
+        Part::Newtype(name) | Part::Field(name) => Tag::Name.with_name(name),
+        _ => 0,
+    }
 }
 
 #[derive(Default)]
@@ -138,6 +178,9 @@ impl Order {
     /// Decides by the declared type, because `serialize_with` may pass a `Vec` that has the order of a hash table.
     fn of(shape: Shape, slot: Slot) -> Self {
         let type_name = slot.target();
+        if type_name.starts_with("alloc::vec::Vec<") {
+            return Self::Promised;
+        }
         match (short_name(type_name), shape) {
             ("Vec" | "VecDeque" | "LinkedList" | "SmallVec" | "IndexMap" | "IndexSet", _) => Self::Promised,
             (_, Shape::List(_)) if type_name.starts_with('[') => Self::Promised,
@@ -149,10 +192,10 @@ impl Order {
 }
 
 impl Hasher {
-    fn add(&mut self, data: impl Hash) {
+    fn add(&mut self, hash: u64) {
         match self.frames.last_mut() {
-            Some(list) if list.order.is_some() => list.add_entry(mix(0, data)),
-            Some(frame) => frame.hash = mix(frame.hash, data),
+            Some(list) if list.order.is_some() => list.add_entry(hash),
+            Some(frame) => frame.hash = mix(frame.hash, hash),
             None => {}
         }
     }
@@ -164,15 +207,15 @@ impl Hasher {
         }
     }
 
-    fn add_null(&mut self, null: Null, data: impl Hash) {
-        self.add(data);
+    fn add_null(&mut self, null: Null, hash: u64) {
+        self.add(hash);
         if let Some(frame) = self.frames.last_mut() {
             frame.null = Some(null);
         }
     }
 
     fn add_none(&mut self) {
-        self.add_null(Null::Other, "none");
+        self.add_null(Null::Other, Tag::None as u64);
         if let Some(frame) = self.frames.last_mut() {
             frame.is_none = true;
         }
@@ -194,37 +237,78 @@ impl Hasher {
             Some(Order::OfUnknownMap) => digest.map_order = digest.map_order.wrapping_add(frame.sequence),
             Some(Order::Ignored) | None => {}
         }
+        let is_omitted = frame.is_none && !self.orders_lists;
+        self.add_part(hash, frame.is_key, is_omitted, frame.null.filter(|_| frame.is_wrapped));
+        hash
+    }
+
+    /// Adds a part that has ended to the one that encloses it. `null` is what it makes of that.
+    #[inline]
+    fn add_part(&mut self, hash: u64, is_key: bool, is_omitted: bool, null: Option<Null>) {
         match self.frames.last_mut() {
-            None => digest.content = mix(digest.content, hash),
-            Some(parent) if frame.is_key => parent.key = hash,
+            None => self.digest.content = mix(self.digest.content, hash),
+            Some(parent) if is_key => parent.key = hash,
             // Serde does not report the skipped fields of a struct with flattened ones.
-            Some(parent) if parent.is_flattened && frame.is_none && !self.orders_lists => {}
+            Some(parent) if parent.is_flattened && is_omitted => {}
             Some(parent) if parent.order.is_some() => parent.add_entry(hash),
             Some(parent) => {
                 parent.hash = mix(parent.hash, hash);
-                parent.null = frame.null.filter(|_| frame.is_wrapped);
+                parent.null = null;
             }
         }
-        hash
     }
+
+    #[inline]
+    fn hash_scalar(&mut self, scalar: Scalar<'_>) -> u64 {
+        match scalar {
+            Scalar::None => Tag::None as u64,
+            Scalar::Unit(name) => Tag::Unit.with_name(name),
+            Scalar::Integer { type_name, size_bytes, bits } => {
+                // The first letter tells signed and unsigned numbers, `bool` and `char` apart.
+                let kind = [Tag::Integer as u8, type_name.as_bytes()[0], size_bytes as u8, 0, 0, 0, 0, 0];
+                let low = mix(u64::from_le_bytes(kind), bits as u64);
+                if size_bytes > size_of::<u64>() { mix(low, (bits >> 64) as u64) } else { low }
+            }
+            Scalar::Float { size_bytes, value } => {
+                self.digest.has_non_finite |= !value.is_finite();
+                let canonical = if value.is_nan() { f64::NAN } else { value };
+                mix(Tag::Float as u64 | (size_bytes as u64) << 8, canonical.to_bits())
+            }
+            Scalar::Text(text) | Scalar::Formatted(text) if self.sorts_texts => hash_sorted(text),
+            Scalar::Text(text) | Scalar::Formatted(text) => Tag::Text.with(text),
+            Scalar::Bytes(bytes) => {
+                self.digest.binary_bytes += bytes.len();
+                Tag::Bytes.with(bytes)
+            }
+        }
+    }
+}
+
+fn hash_sorted(text: &str) -> u64 {
+    let mut bytes = text.as_bytes().to_vec();
+    bytes.sort_unstable();
+    Tag::Text.with(bytes)
 }
 
 impl Observer for Hasher {
     fn enter(&mut self, part: Part<'_>, slot: Slot) {
-        let hash = match part {
-            Part::Some => 1,
-            Part::Newtype(name) | Part::Field(name) => mix(2, name),
-            _ => 0,
-        };
         self.frames.push(Frame {
             slot,
-            hash,
+            hash: hash_of_role(part),
             is_key: matches!(part, Part::Key(_)),
             is_in_some: matches!(part, Part::Some),
             is_wrapped: matches!(part, Part::Some | Part::Newtype(_)),
             depth: self.frames.last().map_or(0, |parent| parent.depth),
             ..Frame::default()
         });
+    }
+
+    fn leaf(&mut self, part: Part<'_>, slot: Slot, scalar: Scalar<'_>) {
+        if scalar.is_null() {
+            return walk::report_leaf(self, part, slot, scalar);
+        }
+        let hash = mix(hash_of_role(part), self.hash_scalar(scalar));
+        self.add_part(hash, matches!(part, Part::Key(_)), false, None);
     }
 
     fn leave(&mut self) {
@@ -237,16 +321,16 @@ impl Observer for Hasher {
 
     fn variant(&mut self, name: &'static str) {
         self.descend();
-        self.add(("variant", name));
+        self.add(Tag::Variant.with_name(name));
     }
 
     fn open(&mut self, shape: Shape) {
         self.descend();
         match shape {
-            Shape::Struct(name) => return self.add(("struct", name)),
-            Shape::Tuple => return self.add("tuple"),
-            Shape::List(_) => self.add("list"),
-            Shape::Map(_) | Shape::Flattened => self.add("map"),
+            Shape::Struct(name) => return self.add(Tag::Struct.with_name(name)),
+            Shape::Tuple => return self.add(Tag::Tuple as u64),
+            Shape::List(_) => self.add(Tag::List as u64),
+            Shape::Map(_) | Shape::Flattened => self.add(Tag::Map as u64),
         }
         if let Some(frame) = self.frames.last_mut() {
             frame.order = Some(Order::of(shape, frame.slot));
@@ -256,25 +340,14 @@ impl Observer for Hasher {
     }
 
     fn scalar(&mut self, scalar: Scalar<'_>) {
+        let hash = self.hash_scalar(scalar);
         match scalar {
             Scalar::None => self.add_none(),
-            Scalar::Unit(name) => {
+            Scalar::Unit(_) => {
                 let is_json = self.frames.last().is_some_and(|frame| frame.slot.type_name.contains(JSON_TYPE));
-                self.add_null(if is_json { Null::OfJson } else { Null::Other }, ("unit", name));
+                self.add_null(if is_json { Null::OfJson } else { Null::Other }, hash);
             }
-            Scalar::Integer { type_name, bits, .. } => self.add((type_name, bits)),
-            Scalar::Float { size_bytes, value } => {
-                self.digest.has_non_finite |= !value.is_finite();
-                let canonical = if value.is_nan() { f64::NAN } else { value };
-                self.add(("float", size_bytes, canonical.to_bits()));
-            }
-            Scalar::Text(text) | Scalar::Formatted(text) if self.sorts_texts => {
-                let mut bytes = text.as_bytes().to_vec();
-                bytes.sort_unstable();
-                self.add(("text", bytes));
-            }
-            Scalar::Text(text) | Scalar::Formatted(text) => self.add(("text", text)),
-            Scalar::Bytes(bytes) => self.add(("bytes", bytes)),
+            _ => self.add(hash),
         }
     }
 
@@ -292,9 +365,7 @@ impl Observer for Hasher {
 
 /// Reports a skipped field as `None`. The copy of `Some(serde_json::Value::Null)` may be skipped.
 fn add_as_none(observer: &mut impl Observer, name: &'static str) {
-    observer.enter(Part::Field(name), Slot::default());
-    observer.scalar(Scalar::None);
-    observer.leave();
+    observer.leaf(Part::Field(name), Slot::default(), Scalar::None);
 }
 
 /// A field, an element or another part of a value.
@@ -383,6 +454,25 @@ mod tests {
         assert_ne!(Digest::of(&vec![1, 2]), Digest::of(&vec![2, 1]));
         assert_ne!(Digest::of(&vec![1_u32]), Digest::of(&vec![1_i32]));
         assert_ne!(Digest::of(&(1, 2)), Digest::of(&(2, 1)));
+    }
+
+    #[test]
+    fn scalars_differ_by_type_and_by_every_bit() {
+        let digests = [
+            Digest::of(&1_u8),
+            Digest::of(&1_i8),
+            Digest::of(&true),
+            Digest::of(&1_u32),
+            Digest::of(&'\u{1}'),
+            Digest::of(&1_u128),
+            Digest::of(&(1_u128 << 64 | 1)),
+            Digest::of(&1_f32),
+            Digest::of(&1_f64),
+            Digest::of(&Some(1_f64)),
+            Digest::of(&"1"),
+            Digest::of(&bytes::Bytes::from("1")),
+        ];
+        assert_eq!(HashSet::<u64>::from_iter(digests.map(|digest| digest.content)).len(), digests.len());
     }
 
     #[test]

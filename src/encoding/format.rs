@@ -18,6 +18,8 @@ pub(super) const USUAL_JSON_DEPTH_MAX: u16 = 127;
 pub(super) const DECODED_DEPTH_MAX: usize = ENVELOPED_DEPTH_MAX as usize + 8;
 /// Without optimization, a decoder takes several KiB for each level, and a thread of tokio has 2 MiB.
 const LARGE_STACK_BYTES: usize = 64 << 20;
+/// The capacity with which an encoding starts.
+const USUAL_BYTES: usize = 32;
 /// Ends a list or a map of unknown length. A type need not read it.
 const CBOR_BREAK: u8 = 0xff;
 
@@ -35,7 +37,12 @@ impl Format {
 
     /// Encodes `value` without checking that it can be decoded.
     pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes, String> {
-        let mut bytes = vec![self as u8];
+        self.encode_with_capacity(value, USUAL_BYTES).map(Bytes::from)
+    }
+
+    pub(super) fn encode_with_capacity<T: Serialize>(self, value: &T, capacity: usize) -> Result<Vec<u8>, String> {
+        let mut bytes = Vec::with_capacity(capacity);
+        bytes.push(self as u8);
         without_panic(|| match self {
             Self::Cbor => ciborium::into_writer(value, &mut bytes).map_err(|error| error.to_string()),
             Self::Json => serde_json::to_writer(&mut bytes, value).map_err(|error| error.to_string()),
@@ -130,11 +137,11 @@ fn on_large_stack(work: &mut (dyn FnMut() + Send)) -> Result<(), String> {
     })
 }
 
-fn within_limit(bytes: Vec<u8>) -> Result<Bytes, String> {
+fn within_limit(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     if bytes.len() > BYTES_MAX {
         return Err(format!("it has {} bytes, but the limit is {BYTES_MAX}", bytes.len()));
     }
-    Ok(bytes.into())
+    Ok(bytes)
 }
 
 pub(crate) fn decode<T: DeserializeOwned + Send>(encoded: &[u8]) -> Result<T, String> {
@@ -149,6 +156,6 @@ pub(super) fn split(encoded: &[u8]) -> Result<(Format, &[u8]), String> {
 }
 
 /// Turns a panic in the application's serde code into an error.
-fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+pub(super) fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err("its serde implementation panicked".to_owned()))
 }

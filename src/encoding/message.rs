@@ -1,51 +1,74 @@
-//! The encoding of requests and replies: JSON wherever that carries the value, and otherwise CBOR.
+//! The encoding of requests and replies: JSON wherever that carries the value well, and otherwise CBOR.
 //!
-//! JSON comes first because it tolerates more changes of a type, such as an address that becomes a string, and all releases read
-//! it. It cannot carry NaN, infinities or compound map keys, and makes bytes four times as large.
+//! JSON comes first because it tolerates more changes of a type, such as an address that becomes a string. It cannot carry NaN,
+//! infinities or compound map keys. It also makes bytes four times as large, and has to look at each character of a text.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    format::USUAL_JSON_DEPTH_MAX,
+    format::{USUAL_JSON_DEPTH_MAX, without_panic},
     paths,
+    plain::{JSON_BYTES_PER_BYTE, Plain},
     round_trip::{Decoder, Fidelity, Original},
     value::{self, Format},
 };
 
+/// From this size in JSON, bytes travel in CBOR. So do the texts of a plain message, which are the same in both formats.
+const BULK_BYTES_MIN: usize = 256;
+/// Leaves room for the envelope of a plain message.
+const ENVELOPE_BYTES: usize = 128;
+
 /// Encodes `message` within `bytes_max`, so that it is decoded unchanged. An error is a sentence without its subject.
 pub(crate) fn encode<T: Serialize + DeserializeOwned + Send>(message: &T, bytes_max: usize) -> Result<Bytes, String> {
-    encode_as::<T>(message, bytes_max)
+    encode_as::<T>(message, None, bytes_max).map(Bytes::from)
 }
 
-/// Like [`encode`], for a message that is decoded as `T`, such as one that borrows its parts.
+/// Like [`encode`], for a message that is decoded as `T`, such as one that borrows its parts. If it is `plain` apart from envelopes of
+/// our own, it is not decoded as a trial.
 pub(crate) fn encode_as<T: Serialize + DeserializeOwned + Send>(
     message: &impl Serialize,
+    plain: Option<Plain>,
     bytes_max: usize,
-) -> Result<Bytes, String> {
-    let original = Original::enveloped::<T>(message);
-    original.check_depth().map_err(|error| unencodable(&error))?;
-    choose(&original, serde_json::to_vec(message), bytes_max)
+) -> Result<Vec<u8>, String> {
+    let to_json = || without_panic(|| serde_json::to_vec(message).map_err(|error| error.to_string()));
+    let encoded = match plain {
+        Some(Plain { bulk_bytes }) if bulk_bytes >= BULK_BYTES_MIN => {
+            Format::Cbor.encode_with_capacity(message, bulk_bytes.min(bytes_max) + ENVELOPE_BYTES)
+        }
+        Some(_) => to_json(),
+        None => return choose(&Original::enveloped::<T>(message), &to_json, bytes_max),
+    };
+    within_limit(encoded.map_err(|error| unencodable(&error))?, bytes_max)
 }
 
-fn choose(message: &Original<'_>, json: serde_json::Result<Vec<u8>>, bytes_max: usize) -> Result<Bytes, String> {
-    let json = json.map(Bytes::from).map_err(|error| format!("cannot be serialized: {error}"));
+fn choose(
+    message: &Original<'_>,
+    to_json: &dyn Fn() -> Result<Vec<u8>, String>,
+    bytes_max: usize,
+) -> Result<Vec<u8>, String> {
+    message.check_depth().map_err(|error| unencodable(&error))?;
     let digest = message.digest();
-    let is_json_fit = !digest.has_non_finite && digest.depth <= USUAL_JSON_DEPTH_MAX;
-    let check_json = |json: &Bytes| message.check(Format::Json, json);
-    if let Ok(json) = &json
-        && is_json_fit
-        && json.len() <= bytes_max
-        && check_json(json) == Ok(Fidelity::Same)
+    let has_bulk = JSON_BYTES_PER_BYTE * digest.binary_bytes >= BULK_BYTES_MIN;
+    if has_bulk
+        && let Ok((cbor, Fidelity::Same)) = message.encode_checked(Format::Cbor, None)
+        && cbor.len() <= bytes_max
     {
-        return Ok(json.clone());
+        return Ok(cbor.into());
+    }
+    let json = to_json().map_err(|error| format!("cannot be serialized: {error}"));
+    let is_json_fit = !digest.has_non_finite && digest.depth <= USUAL_JSON_DEPTH_MAX;
+    let check_json = |json: &Vec<u8>| message.check(Format::Json, json);
+    if json.as_ref().is_ok_and(|json| is_json_fit && json.len() <= bytes_max && check_json(json) == Ok(Fidelity::Same))
+    {
+        return json;
     }
     let cbor = message.encode_checked(Format::Cbor, None);
     let in_json = json.as_ref().ok().map(check_json);
     match (cbor, in_json) {
-        (Ok((cbor, Fidelity::Same)), _) if cbor.len() <= bytes_max => Ok(cbor),
+        (Ok((cbor, Fidelity::Same)), _) if cbor.len() <= bytes_max => Ok(cbor.into()),
         (_, Some(Ok(Fidelity::Same))) => within_limit(json?, bytes_max),
-        (Ok((cbor, Fidelity::Same)), _) => within_limit(cbor, bytes_max),
+        (Ok((cbor, Fidelity::Same)), _) => within_limit(cbor.into(), bytes_max),
         (Ok((cbor, Fidelity::Changed)), _) => Err(unencodable(&message.describe_change(Format::Cbor, &cbor[1..]))),
         (Err(_), Some(Ok(Fidelity::Changed))) => Err(unencodable(&message.describe_change(Format::Json, &json?))),
         (Err(_), Some(Err(error))) => Err(format!("cannot be decoded by its own type: {error}")),
@@ -57,7 +80,7 @@ fn unencodable(reason: &str) -> String {
     format!("cannot be encoded: {reason}")
 }
 
-fn within_limit(bytes: Bytes, bytes_max: usize) -> Result<Bytes, String> {
+fn within_limit(bytes: Vec<u8>, bytes_max: usize) -> Result<Vec<u8>, String> {
     if bytes.len() > bytes_max {
         return Err(format!("has {} bytes, but the limit is {bytes_max}", bytes.len()));
     }
@@ -76,12 +99,12 @@ pub(crate) fn require_all_fields<T: Serialize + DeserializeOwned + Send>(
     decoded: &impl Serialize,
     envelope: usize,
 ) -> Result<(), String> {
-    let again = if is_cbor(sent) {
-        Format::Cbor.encode(decoded).ok().map(|again| again.slice(1..))
-    } else {
-        serde_json::to_vec(decoded).ok().map(Bytes::from)
-    };
-    require_same_fields(sent, again.as_deref(), Decoder::of::<T>(), envelope)
+    let reader = Decoder::of::<T>();
+    if is_cbor(sent) {
+        let again = Format::Cbor.encode_with_capacity(decoded, sent.len()).ok();
+        return require_same_fields(sent, again.as_ref().map(|again| &again[1..]), reader, envelope);
+    }
+    require_same_fields(sent, serde_json::to_vec(decoded).ok().as_deref(), reader, envelope)
 }
 
 fn require_same_fields(sent: &[u8], again: Option<&[u8]>, reader: Decoder, envelope: usize) -> Result<(), String> {
@@ -157,6 +180,23 @@ mod tests {
         assert_eq!(sent::<_, Counts>(&counts), counts);
         let tagged = Tagged::Counts { by_id: [(1, 2)].into() };
         assert_eq!(sent::<_, Tagged>(&tagged), tagged);
+    }
+
+    #[test]
+    fn bytes_travel_as_bytes_but_an_id_does_not_count_as_such() {
+        let picture = Bytes::from(vec![200; 10_240]);
+        assert!(encode(&vec![picture.clone()], 1 << 20).unwrap().len() < 10_250);
+        assert!(encode_as::<Bytes>(&picture, Plain::of(&picture), 1 << 20).unwrap().len() < 10_250);
+        assert_eq!(sent::<_, Vec<u8>>(&picture), picture);
+        assert!(!is_cbor(&encode(&vec![std::net::Ipv6Addr::LOCALHOST; 100], 1 << 20).unwrap()));
+    }
+
+    #[test]
+    fn a_long_text_may_become_a_type_that_is_read_from_text() {
+        let digits = "0".repeat(300);
+        let encoded = encode_as::<(String, String)>(&("::1", &digits), Plain::of(&digits), 1_000).unwrap();
+        assert!(is_cbor(&encoded));
+        assert_eq!(decode(&encoded), Ok((std::net::Ipv6Addr::LOCALHOST, Bytes::from(digits))));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `value` | cached values, and the state of actors |
 //! | `message` | requests and replies |
+//! | `plain` | which of those need no check |
 //! | `format` | CBOR and JSON |
 //! | `json` | any value as JSON, for operators |
 //! | `round_trip` | whether a format keeps a value |
@@ -25,6 +26,7 @@ mod maps;
 pub(crate) mod message;
 pub(crate) mod needed;
 mod paths;
+pub(crate) mod plain;
 pub(crate) mod round_trip;
 pub(crate) mod size;
 pub(crate) mod value;

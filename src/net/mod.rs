@@ -60,5 +60,5 @@ pub(crate) use self::{
     errors::{CallError, DialError},
     exchange::ExchangeError,
     peer::Peer,
-    peer_service::PeerService,
+    peer_service::{PeerService, StartedCall},
 };

@@ -7,15 +7,16 @@
 //! [second stream](super::multiplex_pair). There, a reply may overtake the earlier ones of its call, which are then dropped.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    pin::Pin,
+    collections::VecDeque,
+    fmt,
     sync::{Arc, Mutex, MutexGuard},
-    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, channel::mpsc, future::try_join};
+use foldhash::fast::FixedState;
+use futures::future::try_join;
+use hashbrown::HashMap;
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
@@ -29,6 +30,7 @@ use super::{
 };
 use crate::{
     encoding::value,
+    provider::{Inbox, Replies, ReplyPart},
     util::codec::{self, CodecError, FRAME_BYTES_MAX},
 };
 
@@ -39,7 +41,6 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const REPLY_BYTES_MAX: usize = 2 * value::BYTES_MAX;
 
 /// Outgoing calls of one connection.
-#[derive(Debug)]
 pub(super) struct Multiplexer {
     streams: Streams,
     state: Mutex<State>,
@@ -60,32 +61,26 @@ enum Lane {
     Large,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct State {
     last_pair: PairId,
     last_id: CallId,
     /// The last call that may have left this node.
     last_sent: CallId,
     commands: VecDeque<Command>,
-    waiting: BTreeMap<CallId, Waiter>,
+    waiting: HashMap<CallId, Waiter, FixedState>,
     has_stream: bool,
     /// The number of replies in the latest frame. Their callers may be about to call again.
     last_replies: usize,
 }
 
-#[derive(Debug)]
 struct Waiter {
-    replies: mpsc::UnboundedSender<Result<Bytes, CallError>>,
+    inbox: Arc<Inbox<CallError>>,
     /// The start of the next reply on each [`Lane`].
     pieces: [Vec<u8>; 2],
 }
 
-/// The replies to one call. After [`CallError::Refused`], the call was not handled. Dropping this cancels it.
-pub(crate) struct Replies {
-    id: CallId,
-    multiplexer: Arc<Multiplexer>,
-    replies: mpsc::UnboundedReceiver<Result<Bytes, CallError>>,
-}
+type Arrival = (Arc<Inbox<CallError>>, Result<ReplyPart, CallError>);
 
 /// Why a stream has ended without an error.
 enum End {
@@ -99,27 +94,39 @@ impl Multiplexer {
         Arc::new(Self { streams, state: Mutex::default(), queued: Notify::new() })
     }
 
-    /// Starts a call. `trace` has its trace context, if it has one.
+    /// Starts a call. `trace` has its trace context, if it has one. After [`CallError::Refused`], the call was not handled.
     pub(super) fn call(
         self: &Arc<Self>,
         connection: &quinn::Connection,
         call: ServiceCall,
         trace: HeaderList,
-    ) -> Replies {
-        let (sender, replies) = mpsc::unbounded();
+    ) -> Replies<CallError> {
+        let inbox = Inbox::new();
         let mut state = self.state();
         state.last_id.0 += 1;
         let id = state.last_id;
-        state.waiting.insert(id, Waiter { replies: sender, pieces: Default::default() });
+        state.waiting.insert(id, Waiter { inbox: inbox.clone(), pieces: Default::default() });
         let command = if trace.is_empty() { Command::Start(id, call) } else { Command::StartTraced(id, call, trace) };
         state.commands.push_back(command);
         let had_stream = std::mem::replace(&mut state.has_stream, true);
+        let is_first = state.commands.len() == 1;
         drop(state);
-        self.queued.notify_one();
+        if is_first {
+            self.queued.notify_one();
+        }
         if !had_stream {
             tokio::spawn(self.clone().run(connection.clone()));
         }
-        Replies { id, multiplexer: self.clone(), replies }
+        let multiplexer = self.clone();
+        Replies::new(inbox, Some(Box::new(move || multiplexer.cancel(id))))
+    }
+
+    fn cancel(&self, id: CallId) {
+        let mut state = self.state();
+        if state.waiting.remove(&id).is_some() && id <= state.last_sent {
+            state.commands.push_back(Command::Cancel(id));
+            self.queued.notify_one();
+        }
     }
 
     pub(super) fn has_calls(&self) -> bool {
@@ -138,7 +145,7 @@ impl Multiplexer {
         state.commands.clear();
         for (id, waiter) in std::mem::take(&mut state.waiting) {
             let error = if id > state.last_sent { &not_handled } else { &error };
-            let _ = waiter.replies.unbounded_send(Err(error.clone()));
+            waiter.inbox.put(Err(error.clone()));
         }
     }
 
@@ -166,9 +173,10 @@ impl Multiplexer {
 
     async fn read(&self, lane: Lane, mut recv: quinn::RecvStream) -> Result<(), CodecError> {
         while let Some(parts) = codec::read_frame::<Vec<(CallId, Part)>>(&mut recv, FRAME_BYTES_MAX).await? {
-            self.state().last_replies = parts.len();
-            for (id, part) in parts {
-                self.state().receive(lane, id, part)?;
+            let arrived = self.state().receive(lane, parts)?;
+            // A caller that wakes up may need the lock at once.
+            for (inbox, part) in arrived {
+                inbox.put(part);
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -243,55 +251,45 @@ impl State {
         !self.has_stream
     }
 
-    fn receive(&mut self, lane: Lane, id: CallId, part: Part) -> Result<(), CodecError> {
-        let Some(waiter) = self.waiting.get_mut(&id) else { return Ok(()) };
-        let pieces = &mut waiter.pieces[lane as usize];
-        match part {
-            Part::Piece(_) if pieces.len() > REPLY_BYTES_MAX => {
-                return Err(CodecError::TooLong { bytes: pieces.len(), limit: REPLY_BYTES_MAX });
-            }
-            Part::Piece(bytes) => pieces.extend_from_slice(&bytes),
-            Part::Reply(bytes) => waiter.complete(lane, bytes),
-            Part::Last(bytes) => {
-                waiter.complete(lane, bytes);
-                self.waiting.remove(&id);
-            }
-            Part::Refused(rejection) => {
-                let _ = waiter.replies.unbounded_send(Err(CallError::Refused(rejection)));
-                self.waiting.remove(&id);
-            }
+    /// Returns what a frame has for each caller.
+    fn receive(&mut self, lane: Lane, parts: Vec<(CallId, Part)>) -> Result<Vec<Arrival>, CodecError> {
+        self.last_replies = parts.len();
+        let mut arrived = Vec::with_capacity(parts.len());
+        for (id, part) in parts {
+            let Some(waiter) = self.waiting.get_mut(&id) else { continue };
+            let pieces = &mut waiter.pieces[lane as usize];
+            let last = match part {
+                Part::Piece(_) if pieces.len() > REPLY_BYTES_MAX => {
+                    return Err(CodecError::TooLong { bytes: pieces.len(), limit: REPLY_BYTES_MAX });
+                }
+                Part::Piece(bytes) => {
+                    pieces.extend_from_slice(&bytes);
+                    continue;
+                }
+                Part::Reply(bytes) => {
+                    arrived.push((waiter.inbox.clone(), Ok(ReplyPart::Interim(joined(pieces, bytes)))));
+                    continue;
+                }
+                Part::Last(bytes) => Ok(ReplyPart::Last(joined(pieces, bytes))),
+                Part::Refused(rejection) => Err(CallError::Refused(rejection)),
+            };
+            arrived.extend(self.waiting.remove(&id).map(|waiter| (waiter.inbox, last)));
         }
-        Ok(())
+        Ok(arrived)
     }
 }
 
-impl Waiter {
-    fn complete(&mut self, lane: Lane, mut reply: Bytes) {
-        let pieces = &mut self.pieces[lane as usize];
-        if !pieces.is_empty() {
-            pieces.extend_from_slice(&reply);
-            reply = std::mem::take(pieces).into();
-        }
-        if !reply.is_empty() {
-            let _ = self.replies.unbounded_send(Ok(reply));
-        }
+/// Returns a reply that ends with `last`, and empties `pieces`.
+fn joined(pieces: &mut Vec<u8>, last: Bytes) -> Bytes {
+    if pieces.is_empty() {
+        return last;
     }
+    pieces.extend_from_slice(&last);
+    std::mem::take(pieces).into()
 }
 
-impl Stream for Replies {
-    type Item = Result<Bytes, CallError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.replies.poll_next_unpin(cx)
-    }
-}
-
-impl Drop for Replies {
-    fn drop(&mut self) {
-        let mut state = self.multiplexer.state();
-        if state.waiting.remove(&self.id).is_some() && self.id <= state.last_sent {
-            state.commands.push_back(Command::Cancel(self.id));
-            self.multiplexer.queued.notify_one();
-        }
+impl fmt::Debug for Multiplexer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Multiplexer").field("streams", &self.streams).finish_non_exhaustive()
     }
 }

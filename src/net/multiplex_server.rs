@@ -1,53 +1,69 @@
-//! Answers the calls on a peer's [shared stream](super::multiplex_client), each in a task of its own.
+//! Answers the calls on a peer's [shared stream](super::multiplex_client).
+//!
+//! The reader hands each call to its service, which puts the reply into a queue of this stream. A writer sends what has gathered there
+//! as one frame. So the stream has one task, and a call needs none.
 //!
 //! Invariant: the stream is finished only when every call that was started has its replies. The peer repeats the others elsewhere.
 //! Any other end resets the stream.
 
 use std::{
-    collections::BTreeMap,
+    collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use futures::{FutureExt, StreamExt, future::try_join_all};
-use tokio::sync::mpsc;
-use tokio_util::task::AbortOnDropHandle;
-use tracing::{Instrument, Span};
+use foldhash::fast::FixedState;
+use futures::future::try_join_all;
+use hashbrown::HashMap;
+use tokio::sync::Notify;
+use tracing::Span;
 
 use super::{
     errors::code,
     headers,
     multiplex_pair::PIECE_BYTES,
     peer::Peer,
-    peer_service::PeerService,
+    peer_service::{PeerService, StartedCall},
     wire::multiplex::{CallId, Command, PairId, Part, ServiceCall},
 };
 use crate::{
-    key::NodeName,
+    provider::{ReplyPart, ReplySink, ReturnAddress},
     util::{
         codec::{self, CodecError, FRAME_BYTES_MAX},
         trace,
     },
 };
 
-/// The most parts in a frame, and in the queue for the next one.
+/// The most parts in a frame. While so many wait for the next one, no further calls are read.
 const PARTS_MAX: usize = 128;
 
-type Parts = mpsc::Sender<(CallId, Part)>;
-type Queue = mpsc::Receiver<(CallId, Part)>;
+/// The calls of one stream. Only its own task uses this.
+struct Calls {
+    state: Mutex<State>,
+    outgoing: Arc<Outgoing>,
+}
 
-/// The calls in progress.
+struct State {
+    /// A call stays until its reply has been written. Its span lasts as long.
+    running: HashMap<CallId, (StartedCall, Span), FixedState>,
+    is_reading: bool,
+}
+
+/// The replies that wait for their stream.
+struct Outgoing {
+    small: ReplyQueue,
+    /// Takes the replies of several pieces, if the peer has opened a second stream.
+    large: Option<ReplyQueue>,
+}
+
 #[derive(Default)]
-struct Calls(Mutex<BTreeMap<CallId, AbortOnDropHandle<Option<()>>>>);
+struct ReplyQueue {
+    parts: Mutex<VecDeque<(CallId, Part)>>,
+    added: Notify,
+    taken: Notify,
+}
 
 /// quinn finishes a stream that is dropped.
 struct ResetOnDrop(quinn::SendStream);
-
-/// The queues of the replies. They are the same if the peer has opened only one stream.
-#[derive(Clone)]
-struct Outgoing {
-    small: Parts,
-    large: Parts,
-}
 
 /// Like [`answer`], once the other stream of `pair` has arrived.
 pub(super) async fn answer_paired(
@@ -76,19 +92,20 @@ pub(super) async fn answer(
     recv: quinn::RecvStream,
 ) -> Result<(), CodecError> {
     let Some(handling) = peer.messages.admit() else { return Ok(()) };
-    let (small, queue) = mpsc::channel(PARTS_MAX);
-    let mut outgoing = Outgoing { large: small.clone(), small };
-    let mut streams = vec![(ResetOnDrop(send), queue)];
-    if let Some(send) = large {
-        let (large, queue) = mpsc::channel(PARTS_MAX);
-        outgoing.large = large;
-        streams.push((ResetOnDrop(send), queue));
-    }
-    let calls = Calls::default();
+    let outgoing = Outgoing { small: ReplyQueue::default(), large: large.is_some().then(ReplyQueue::default) };
+    let state = State { running: HashMap::default(), is_reading: true };
+    let calls = Calls { state: Mutex::new(state), outgoing: Arc::new(outgoing) };
+    let mut streams = Vec::from_iter([send].into_iter().chain(large).map(ResetOnDrop));
+    let read = async {
+        let ended = peer.messages.closing.run_until_cancelled(calls.read(&*inbound, peer, recv)).await;
+        calls.state().is_reading = false;
+        calls.outgoing.wake_writers();
+        ended
+    };
     tokio::select! {
         biased;
         // The peer ends its side when it waits for nothing.
-        Some(ended) = peer.messages.closing.run_until_cancelled(calls.read(&inbound, peer, recv, outgoing)) => ended?,
+        Some(ended) = read => ended?,
         written = calls.write_all(&mut streams) => written?,
     }
     handling.acknowledged();
@@ -98,29 +115,27 @@ pub(super) async fn answer(
 impl Calls {
     async fn read(
         &self,
-        inbound: &Arc<dyn PeerService>,
+        inbound: &dyn PeerService,
         peer: &Peer,
         mut recv: quinn::RecvStream,
-        outgoing: Outgoing,
     ) -> Result<(), CodecError> {
         while let Some(commands) = codec::read_frame::<Vec<Command>>(&mut recv, FRAME_BYTES_MAX).await? {
             // A peer that reads no replies cannot start further calls.
-            drop(outgoing.small.reserve().await);
-            let start = |id, call, span| {
-                let task = tokio::spawn(
-                    reply(inbound.clone(), peer.name.clone(), id, call, outgoing.clone()).instrument(span),
-                );
-                self.running().insert(id, AbortOnDropHandle::new(task));
-            };
+            self.outgoing.small.until_short().await;
             for command in commands {
                 match command {
-                    Command::Start(id, call) => start(id, call, Span::none()),
+                    Command::Start(id, call) => self.start(inbound, peer, id, call, Span::none()),
                     Command::StartTraced(id, call, context) => {
                         let span = trace::span!("answer", peer = %peer.name);
                         trace::continue_from(&span, &headers::map(context).unwrap_or_default());
-                        start(id, call, span);
+                        self.start(inbound, peer, id, call, span);
                     }
-                    Command::Cancel(id) => drop(self.running().remove(&id)),
+                    Command::Cancel(id) => {
+                        let running = self.state().running.remove(&id);
+                        if let Some((started, _)) = running {
+                            started.cancel();
+                        }
+                    }
                 }
                 tokio::task::coop::consume_budget().await;
             }
@@ -128,64 +143,142 @@ impl Calls {
         Ok(())
     }
 
+    fn start(&self, inbound: &dyn PeerService, peer: &Peer, id: CallId, call: ServiceCall, span: Span) {
+        let address = ReturnAddress { sink: self.outgoing.clone(), call: id.0 };
+        let started = span.in_scope(|| inbound.service(&peer.name, call, address)).unwrap_or_else(|rejection| {
+            self.outgoing.small.push(id, Part::Refused(rejection));
+            StartedCall::default()
+        });
+        self.state().running.insert(id, (started, span));
+    }
+
     /// Sends replies until no call can have another one, and waits for the peer to acknowledge them.
-    async fn write_all(&self, streams: &mut [(ResetOnDrop, Queue)]) -> Result<(), CodecError> {
-        try_join_all(streams.iter_mut().map(|(send, queue)| self.write(&mut send.0, queue))).await?;
-        if !self.running().is_empty() {
-            return Err(CodecError::Broken("a call has ended without its reply".into()));
-        }
-        for (send, _) in streams.iter_mut() {
+    async fn write_all(&self, streams: &mut [ResetOnDrop]) -> Result<(), CodecError> {
+        let pairs = streams.iter_mut().zip(self.outgoing.queues());
+        try_join_all(pairs.map(|(send, queue)| self.write(&mut send.0, queue))).await?;
+        for send in streams.iter_mut() {
             let _ = send.0.finish();
         }
-        for (send, _) in streams {
+        for send in streams {
             send.0.stopped().await.map_err(|error| CodecError::Broken(error.to_string()))?;
         }
         Ok(())
     }
 
-    async fn write(&self, send: &mut quinn::SendStream, outgoing: &mut Queue) -> Result<(), CodecError> {
-        while let Some(first) = outgoing.recv().await {
-            if self.running().len() > 1 {
-                // Other calls that are ready may add their replies.
-                tokio::task::yield_now().await;
+    async fn write(&self, send: &mut quinn::SendStream, queue: &ReplyQueue) -> Result<(), CodecError> {
+        while !self.state().is_done() {
+            let frame = queue.take_frame(&self.state());
+            if frame.is_empty() {
+                queue.added.notified().await;
+                if self.state().running.len() > 1 {
+                    // Other calls that are ready may add their replies.
+                    tokio::task::yield_now().await;
+                }
+                continue;
             }
-            let parts: Vec<_> =
-                [first].into_iter().chain(std::iter::from_fn(|| outgoing.try_recv().ok())).take(PARTS_MAX).collect();
-            for (id, _) in parts.iter().filter(|(_, part)| matches!(part, Part::Last(_) | Part::Refused(_))) {
-                self.running().remove(id);
-            }
-            codec::write_frame(send, &parts).await?;
+            codec::write_frame(send, &frame).await?;
+            self.state().forget_answered(&frame);
         }
+        self.outgoing.wake_writers();
         Ok(())
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<CallId, AbortOnDropHandle<Option<()>>>> {
-        self.0.lock().expect("no panic under this lock")
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic under this lock")
     }
 }
 
-async fn reply(
-    inbound: Arc<dyn PeerService>,
-    from: NodeName,
-    id: CallId,
-    call: ServiceCall,
-    outgoing: Outgoing,
-) -> Option<()> {
-    let mut parts = &outgoing.small;
-    let mut replies = match inbound.service(&from, call).await {
-        Ok(replies) => replies.peekable(),
-        Err(rejection) => return parts.send((id, Part::Refused(rejection))).await.ok(),
-    };
-    loop {
-        let mut reply = replies.next().await.unwrap_or_default();
-        while reply.len() > PIECE_BYTES {
-            parts = &outgoing.large;
-            parts.send((id, Part::Piece(reply.split_to(PIECE_BYTES)))).await.ok()?;
+impl Drop for Calls {
+    fn drop(&mut self) {
+        let running = std::mem::take(&mut self.state().running);
+        for (started, _) in running.into_values() {
+            started.cancel();
         }
-        if std::pin::Pin::new(&mut replies).peek().now_or_never() == Some(None) {
-            return parts.send((id, Part::Last(reply))).await.ok();
+    }
+}
+
+impl State {
+    fn is_done(&self) -> bool {
+        !self.is_reading && self.running.is_empty()
+    }
+
+    fn forget_answered(&mut self, frame: &[(CallId, Part)]) {
+        for (id, part) in frame {
+            if matches!(part, Part::Last(_) | Part::Refused(_)) {
+                self.running.remove(id);
+            }
         }
-        parts.send((id, Part::Reply(reply))).await.ok()?;
+    }
+}
+
+impl Outgoing {
+    fn queues(&self) -> impl Iterator<Item = &ReplyQueue> {
+        [&self.small].into_iter().chain(&self.large)
+    }
+
+    fn wake_writers(&self) {
+        for queue in self.queues() {
+            queue.added.notify_one();
+        }
+    }
+}
+
+impl ReplySink for Outgoing {
+    fn send(&self, call: u64, part: ReplyPart) {
+        match (part, &self.large) {
+            (ReplyPart::Interim(interim), _) => self.small.push(CallId(call), Part::Reply(interim)),
+            (ReplyPart::Last(reply), Some(large)) if reply.len() > PIECE_BYTES => {
+                large.push(CallId(call), Part::Last(reply));
+            }
+            (ReplyPart::Last(reply), _) => self.small.push(CallId(call), Part::Last(reply)),
+        }
+    }
+}
+
+impl ReplyQueue {
+    fn push(&self, id: CallId, part: Part) {
+        let mut parts = self.parts();
+        parts.push_back((id, part));
+        let is_first = parts.len() == 1;
+        drop(parts);
+        if is_first {
+            self.added.notify_one();
+        }
+    }
+
+    /// Takes the parts of the next frame, and drops those of cancelled calls. Large replies take turns, a piece at a time.
+    fn take_frame(&self, calls: &State) -> Vec<(CallId, Part)> {
+        let mut parts = self.parts();
+        let mut frame = Vec::with_capacity(parts.len().min(PARTS_MAX));
+        while frame.len() < PARTS_MAX
+            && let Some((id, part)) = parts.pop_front()
+        {
+            match part {
+                _ if !calls.running.contains_key(&id) => {}
+                Part::Last(mut reply) if reply.len() > PIECE_BYTES => {
+                    frame.push((id, Part::Piece(reply.split_to(PIECE_BYTES))));
+                    parts.push_back((id, Part::Last(reply)));
+                }
+                part => frame.push((id, part)),
+            }
+        }
+        self.taken.notify_waiters();
+        frame
+    }
+
+    /// Waits until the next frame would take all parts.
+    async fn until_short(&self) {
+        loop {
+            let taken = self.taken.notified();
+            if self.parts().len() < PARTS_MAX {
+                return;
+            }
+            taken.await;
+        }
+    }
+
+    fn parts(&self) -> MutexGuard<'_, VecDeque<(CallId, Part)>> {
+        self.parts.lock().expect("no panic under this lock")
     }
 }
 

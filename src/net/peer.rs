@@ -17,13 +17,14 @@ use super::{
     errors::CallError,
     graceful_close::Messages,
     headers::list,
-    multiplex_client::{Multiplexer, Replies, Streams},
+    multiplex_client::{Multiplexer, Streams},
     multiplex_pair::{PIECE_BYTES, Pairing},
     transport::DIAL_TIMEOUT,
     wire::{Call, Delta, Hello, MemberNews, NodeRequest, Position, Reply, StreamHeader, multiplex::ServiceCall},
 };
 use crate::{
     key::NodeName,
+    provider::Replies,
     route_error::FailureKind,
     util::{
         codec,
@@ -177,7 +178,7 @@ impl Peer {
     }
 
     /// Starts a call to an actor or a cache on a shared stream.
-    pub(crate) fn call_service(&self, call: ServiceCall) -> Replies {
+    pub(crate) fn call_service(&self, call: ServiceCall) -> Replies<CallError> {
         let multiplexer = if call.body.len() > PIECE_BYTES { &self.large_requests } else { &self.small_requests };
         let mut context = HeaderMap::new();
         trace::pass_on(&trace::current(), &mut context);

@@ -13,7 +13,26 @@ use super::{
         Call, Delta, Hello, HelloRefusal, MemberNews, Position, Rejection, Reply, RequestHead, multiplex::ServiceCall,
     },
 };
-use crate::{key::NodeName, provider::Body};
+use crate::{
+    key::NodeName,
+    provider::{Body, Cancel, ReturnAddress},
+    util::fair_semaphore::Permit,
+};
+
+/// What a connection keeps of a call to an actor or a cache, until it has sent the reply.
+#[derive(Default)]
+pub(crate) struct StartedCall {
+    pub(crate) cancel: Option<Cancel>,
+    pub(crate) _permit: Option<Permit<NodeName>>,
+}
+
+impl StartedCall {
+    pub(super) fn cancel(self) {
+        if let Some(cancel) = self.cancel {
+            cancel();
+        }
+    }
+}
 
 /// Handles the calls and requests of peers.
 #[async_trait]
@@ -34,8 +53,8 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     /// The members, live, for an observer; `None` if there are too many observers.
     fn watch(&self, from: &NodeName) -> Option<BoxStream<'static, MemberNews>>;
 
-    /// Starts a call to an actor or a cache, and returns its replies. They are dropped when the peer cancels.
-    async fn service(&self, from: &NodeName, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection>;
+    /// Hands a call to an actor or a cache, which replies to `address`. Must not block.
+    fn service(&self, from: &NodeName, call: ServiceCall, address: ReturnAddress) -> Result<StartedCall, Rejection>;
 
     /// Handles a request for data. The future is dropped when the peer cancels.
     async fn exchange(

@@ -13,7 +13,7 @@ use crate::{
         common::{Home, Service, StoreSettings, calls::Link, deadlock::Waits},
         durable_actors::{Durable, DurableType, Store},
         inspect,
-        key_actors::{ActorType, KeyActor},
+        key_actors::{ActorType, Behavior, KeyActor},
         methods::{self, InMemory},
     },
     client::Client,
@@ -146,7 +146,7 @@ impl NodeBuilder {
     /// Hosts [key actors](KeyActor) of the type that `make` returns.
     #[must_use]
     pub fn actor<A: KeyActor>(mut self, make: impl Fn() -> A + Send + Sync + 'static) -> Self {
-        self.services.push(Box::new(ActorType::new(make)));
+        self.services.push(Box::new(ActorType::new(Behavior::of_key_actor(make))));
         self
     }
 

@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures::{
     Stream, StreamExt, TryStreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -26,12 +27,17 @@ use http_body_util::{BodyExt, StreamBody};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::StreamReader;
+use tracing::Instrument;
 
 use super::{
     body::{Body, BoxError, body, full},
     header_names::SECOND_OPINION,
+    responder::{Cancel, Replies, ReturnAddress},
 };
-use crate::{encoding::message, key::Key};
+use crate::{
+    encoding::{message, plain::Plain},
+    key::Key,
+};
 
 /// Longest reply, in bytes: callers keep each in memory.
 const REPLY_BYTES_MAX: usize = 4 << 20;
@@ -116,6 +122,10 @@ pub(crate) struct ToHandler {
 /// Maps an encoded message to its encoded replies.
 type Answer = dyn Fn(Key, &[u8]) -> Result<BoxStream<'static, Bytes>, String> + Send + Sync;
 
+/// Takes an encoded call to an actor or a cache without waiting. It runs in the task of a connection or of the caller, so all it does
+/// with the application's code is to decode the call.
+type Serve = dyn Fn(Key, &[u8], ReturnAddress) -> Result<Option<Cancel>, String> + Send + Sync;
+
 /// Why no handler has run.
 pub(crate) enum Unhandled {
     Unknown,
@@ -125,10 +135,10 @@ pub(crate) enum Unhandled {
 
 /// The handler of one message type.
 #[derive(Clone)]
-struct Handler {
-    answer: Arc<Answer>,
-    /// Whether it runs only on holders of the key.
-    needs_data: bool,
+enum Handler {
+    /// It runs only on holders of the key.
+    OfHolder(Arc<Answer>),
+    Service(Arc<Serve>),
 }
 
 /// The application's handlers for [messages](Message). They run on the holders of a key.
@@ -192,9 +202,9 @@ impl Handlers {
             let message = message::decode::<M>(text)?;
             message::require_all_fields::<M>(text, &message, 0)?;
             let replies = stream::once(async move { handle(key, message) }).flatten();
-            Ok(catch_panics(replies.map(reply_line)))
+            Ok(catch_panics(replies.map(|reply| reply_line(reply, None))))
         };
-        self.with(type_of::<M>(), Handler { answer: Arc::new(handler), needs_data: true })
+        self.with(type_of::<M>(), Handler::OfHolder(Arc::new(handler)))
     }
 
     fn with<R>(mut self, message: &MessageType<R>, handler: Handler) -> Self {
@@ -203,37 +213,33 @@ impl Handlers {
         self
     }
 
-    /// Registers a handler for an internal call with its own encoding. It needs no data of the key.
+    /// Registers a handler for an internal call with its own encoding. Each call has a task, which ends with its caller.
     pub(crate) fn on_bytes<A>(mut self, path: String, handle: impl Fn(Key, &[u8]) -> A + Send + Sync + 'static) -> Self
     where
         A: Future<Output = Bytes> + Send + 'static,
     {
-        let answer = move |key, bytes: &[u8]| Ok(stream::once(handle(key, bytes)).boxed());
-        self.0.insert(path, Handler { answer: Arc::new(answer), needs_data: false });
+        let serve = move |key, bytes: &[u8], address| Ok(Some(reply_from_task(Box::pin(handle(key, bytes)), address)));
+        self.0.insert(path, Handler::Service(Arc::new(serve)));
         self
     }
 
     /// Returns whether this path leads to an actor or a cache.
     pub(crate) fn is_service(&self, path: &str) -> bool {
-        self.0.get(path).is_some_and(|handler| !handler.needs_data)
+        matches!(self.0.get(path), Some(Handler::Service(_)))
     }
 
-    /// Registers a handler that decodes its messages itself, and returns [lines](reply_line). It needs no data of the key.
-    pub(crate) fn on_any_key<R, S>(
+    /// Registers the handler of an actor type, which replies with [lines](reply_line).
+    pub(crate) fn on_any_key<R>(
         self,
         message: &MessageType<R>,
-        handle: impl Fn(Key, &[u8]) -> Result<S, String> + Send + Sync + 'static,
-    ) -> Self
-    where
-        S: Stream<Item = Vec<u8>> + Send + 'static,
-    {
-        let answer = move |key, text: &[u8]| handle(key, text).map(catch_panics);
-        self.with(message, Handler { answer: Arc::new(answer), needs_data: false })
+        serve: impl Fn(Key, &[u8], ReturnAddress) -> Result<Option<Cancel>, String> + Send + Sync + 'static,
+    ) -> Self {
+        self.with(message, Handler::Service(Arc::new(serve)))
     }
 
     /// Returns whether the handler for this path runs only on holders. Any node can report a missing handler.
     pub(crate) fn needs_data(&self, path: &str) -> bool {
-        self.0.get(path).is_some_and(|handler| handler.needs_data)
+        matches!(self.0.get(path), Some(Handler::OfHolder(_)))
     }
 
     /// Runs the handler. The response starts with the first reply, so a crash before that is a failed attempt.
@@ -258,12 +264,36 @@ impl Handlers {
     }
 
     /// Decodes a message, and returns its handler's encoded replies.
-    pub(crate) fn start(&self, path: &str, key: Key, message: &[u8]) -> Result<BoxStream<'static, Bytes>, Unhandled> {
-        let handler = self.0.get(path).ok_or(Unhandled::Unknown)?;
-        // Deserialization is application code too, and may panic.
-        let started = catch_unwind(AssertUnwindSafe(|| (handler.answer)(key, message)));
-        started.map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
+    fn start(&self, path: &str, key: Key, message: &[u8]) -> Result<BoxStream<'static, Bytes>, Unhandled> {
+        if let Some(Handler::OfHolder(answer)) = self.0.get(path) {
+            return decoding(|| answer(key, message));
+        }
+        let replies = Replies::<Infallible>::of_local(|address| self.start_service(path, key, message, address))?;
+        Ok(replies.map(|Ok(reply)| reply).boxed())
     }
+
+    /// Hands a call to an actor or a cache. After an error, nothing is sent to `address`.
+    pub(crate) fn start_service(
+        &self,
+        path: &str,
+        key: Key,
+        message: &[u8],
+        address: ReturnAddress,
+    ) -> Result<Option<Cancel>, Unhandled> {
+        let Some(Handler::Service(serve)) = self.0.get(path) else { return Err(Unhandled::Unknown) };
+        decoding(|| serve(key, message, address))
+    }
+}
+
+/// Runs a function that decodes a message. Deserialization is application code too, and may panic.
+fn decoding<T>(start: impl FnOnce() -> Result<T, String>) -> Result<T, Unhandled> {
+    catch_unwind(AssertUnwindSafe(start)).map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
+}
+
+fn reply_from_task(reply: BoxFuture<'static, Bytes>, address: ReturnAddress) -> Cancel {
+    let responder = address.accept();
+    let task = tokio::spawn(async move { responder.reply(reply.await) }.in_current_span());
+    Box::new(move || task.abort())
 }
 
 impl fmt::Debug for Handlers {
@@ -280,35 +310,41 @@ pub(crate) fn refusal(status: StatusCode, text: String) -> Response<Body> {
 }
 
 /// Ends `lines` with an error if their handler panics.
-fn catch_panics(lines: impl Stream<Item = Vec<u8>> + Send + 'static) -> BoxStream<'static, Bytes> {
+fn catch_panics(lines: impl Stream<Item = Bytes> + Send + 'static) -> BoxStream<'static, Bytes> {
     let lines = AssertUnwindSafe(lines).catch_unwind();
-    lines.map(|line| line.unwrap_or_else(|_| failure(PANICKED)).into()).boxed()
+    lines.map(|line| line.unwrap_or_else(|_| failure_line(PANICKED))).boxed()
 }
 
-/// Encodes a handler's result, with its delimiter.
-pub(crate) fn reply_line<R: Serialize + DeserializeOwned + Send>(reply: Result<R, BoxError>) -> Vec<u8> {
+/// Encodes a handler's result, with its delimiter. See [`message::encode_as`] for `plain`.
+pub(crate) fn reply_line<R: Serialize + DeserializeOwned + Send>(
+    reply: Result<R, BoxError>,
+    plain: Option<Plain>,
+) -> Bytes {
     match reply {
-        Ok(reply) => success_line(reply).unwrap_or_else(|error| failure(&error)),
-        Err(error) => failure(&error.to_string()),
+        Ok(reply) => success_line(reply, plain).unwrap_or_else(|error| failure_line(&error)),
+        Err(error) => failure_line(&error.to_string()),
     }
 }
 
 /// Like [`reply_line`], but a reply that cannot be encoded is an error.
-pub(crate) fn success_line<R: Serialize + DeserializeOwned + Send>(reply: R) -> Result<Vec<u8>, String> {
-    delimit(message::encode(&Ok::<R, String>(reply), REPLY_BYTES_MAX))
+pub(crate) fn success_line<R: Serialize + DeserializeOwned + Send>(
+    reply: R,
+    plain: Option<Plain>,
+) -> Result<Bytes, String> {
+    delimit(message::encode_as::<Result<R, String>>(&Ok::<R, String>(reply), plain, REPLY_BYTES_MAX))
 }
 
-fn delimit(encoded: Result<Bytes, String>) -> Result<Vec<u8>, String> {
-    let encoded = encoded.map_err(|error| format!("the reply {error}"))?;
+fn delimit(encoded: Result<Vec<u8>, String>) -> Result<Bytes, String> {
+    let mut encoded = encoded.map_err(|error| format!("the reply {error}"))?;
     if message::is_cbor(&encoded) {
-        return Ok([&[0][..], &(encoded.len() as u32).to_be_bytes(), &encoded].concat());
+        return Ok([&[0][..], &(encoded.len() as u32).to_be_bytes(), &encoded].concat().into());
     }
-    let mut line = Vec::from(encoded);
-    line.push(b'\n');
-    Ok(line)
+    encoded.push(b'\n');
+    Ok(encoded.into())
 }
 
-fn failure(reason: &str) -> Vec<u8> {
+/// Encodes a handler's error, with its delimiter.
+pub(crate) fn failure_line(reason: &str) -> Bytes {
     // JSON takes up to six bytes for one.
     let reason = &reason[..reason.floor_char_boundary(REPLY_BYTES_MAX / 8)];
     format!("{}\n", serde_json::json!({ "Err": reason })).into()

@@ -35,6 +35,7 @@ pub(crate) mod problem;
 pub(crate) mod redaction;
 mod removal;
 pub(crate) mod repository;
+mod responder;
 pub(crate) mod scope;
 mod scrub_throttle;
 pub(crate) mod silence;
@@ -84,12 +85,15 @@ pub(crate) use self::{
     errors::is_shortage,
     freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED, STALE_PREFIX},
     header_names::BLOCK_MAP,
-    messages::{CBOR, MessageType, ToHandler, Unhandled, is_name, refusal, reply_line, success_line, type_of},
+    messages::{
+        CBOR, MessageType, ToHandler, Unhandled, failure_line, is_name, refusal, reply_line, success_line, type_of,
+    },
     mount::{
         Answer, Cluster, FallbackKind, FetchQuota, HEADER, MountError, OriginProbe, OriginState, OriginVerdict,
         Presence, QUERY, Report, Setting,
     },
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy, WholeKey},
+    responder::{Cancel, Inbox, Replies, ReplyPart, ReplySink, Responder, ReturnAddress},
     update::{NoPeers, Progress},
     version::AskedAt,
 };

@@ -1,48 +1,64 @@
 //! The direct path of calls to actors and caches. Where there is none, they travel as [messages](super::deliver_to), which can be relayed.
 
 use bytes::Bytes;
-use futures::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
+use futures::FutureExt;
 
 use crate::{
-    key::NodeName,
+    key::{Key, NodeName},
     net::{
         CallError,
         wire::{Rejection, multiplex::ServiceCall},
     },
-    provider::Unhandled,
+    provider::{Cancel, Replies, ReturnAddress, Unhandled},
     runtime::Shared,
 };
 
-/// Starts a call at `node`. Returns `None` if there is no connection.
-pub(crate) async fn start(
-    shared: &Shared,
-    node: &NodeName,
-    call: ServiceCall,
-) -> Option<BoxStream<'static, Result<Bytes, CallError>>> {
-    if *node != shared.context.name {
-        return Some(Box::pin(shared.peers.peer_unless_cut(node)).await.ok()?.call_service(call).boxed());
-    }
-    Some(match start_here(shared, call) {
-        Ok(replies) => replies.map(Ok).boxed(),
-        Err(rejection) => stream::iter([Err(CallError::Refused(rejection))]).boxed(),
-    })
+/// A call that has not been sent.
+#[derive(Clone, Copy)]
+pub(crate) struct DirectCall<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) key: &'a Key,
+    pub(crate) body: &'a Bytes,
 }
 
-/// Starts a call at this node.
-///
-/// # Errors
-/// [`Rejection::NotHeld`] means that the node lacks the service.
-pub(crate) fn start_here(shared: &Shared, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection> {
-    let handlers = &shared.context.handlers;
-    if !handlers.is_service(&call.path) {
-        return Err(Rejection::NotHeld);
+impl DirectCall<'_> {
+    /// Starts the call at `node`. Returns `None` if no connection can be made.
+    pub(crate) async fn start(self, shared: &Shared, node: &NodeName) -> Option<Replies<CallError>> {
+        if let Some(replies) = self.start_if_connected(shared, node) {
+            return Some(replies);
+        }
+        Some(Box::pin(shared.peers.peer_unless_cut(node)).await.ok()?.call_service(self.to_wire()))
     }
-    handlers.start(&call.path, call.key, &call.body).map_err(|unhandled| match unhandled {
-        Unhandled::Unknown => Rejection::NotHeld,
-        Unhandled::Unreadable(reason) => Rejection::Malformed(reason),
-        Unhandled::Panicked => Rejection::Malformed("its serde implementation panicked".to_owned()),
-    })
+
+    /// Starts the call at `node`, if that needs no wait.
+    pub(crate) fn start_if_connected(self, shared: &Shared, node: &NodeName) -> Option<Replies<CallError>> {
+        if *node != shared.context.name {
+            return Some(shared.peers.peer(node).now_or_never()?.ok()?.call_service(self.to_wire()));
+        }
+        let started = Replies::of_local(|address| self.start_here(shared, address));
+        Some(started.unwrap_or_else(|rejection| Replies::failed(CallError::Refused(rejection))))
+    }
+
+    /// Hands the call to a service of this node.
+    ///
+    /// # Errors
+    /// [`Rejection::NotHeld`] means that the node lacks the service.
+    pub(crate) fn start_here(self, shared: &Shared, address: ReturnAddress) -> Result<Option<Cancel>, Rejection> {
+        let started = shared.context.handlers.start_service(self.path, self.key.clone(), self.body, address);
+        started.map_err(|unhandled| match unhandled {
+            Unhandled::Unknown => Rejection::NotHeld,
+            Unhandled::Unreadable(reason) => Rejection::Malformed(reason),
+            Unhandled::Panicked => Rejection::Malformed("its serde implementation panicked".to_owned()),
+        })
+    }
+
+    fn to_wire(self) -> ServiceCall {
+        ServiceCall { path: self.path.to_owned(), key: self.key.clone(), body: self.body.clone() }
+    }
+}
+
+impl<'a> From<&'a ServiceCall> for DirectCall<'a> {
+    fn from(ServiceCall { path, key, body }: &'a ServiceCall) -> Self {
+        Self { path, key, body }
+    }
 }

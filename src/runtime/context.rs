@@ -16,7 +16,10 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::app::ServiceState;
-pub(crate) use self::app::{REPORT_SLICE_ACTORS, Reporter, RunningCache};
+pub(crate) use self::{
+    app::{CalledType, REPORT_SLICE_ACTORS, Reporter, RunningCache},
+    waiting_calls::CallPermit,
+};
 use crate::{
     config::{Changeable, NodeConfig},
     core::{membership::SharedSettings, router::Wait},
@@ -178,7 +181,9 @@ impl Context {
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
+            // A short task then ends without ever waiting for the token.
             tokio::select! {
+                biased;
                 () = task => {}
                 () = stop.cancelled() => {}
             }

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, stream::BoxStream};
+use futures::stream::BoxStream;
 use http::{Request, Response};
 
 use super::split_files::adapt_to_peer;
@@ -18,7 +18,7 @@ use crate::{
     },
     key::{Key, NodeName},
     net::{
-        Peer, PeerService,
+        Peer, PeerService, StartedCall,
         wire::{
             Call, Delta, Ensured, Hello, HelloRefusal, MemberNews, NodeRequest, Position, Purpose, Record, Rejection,
             Reply, RequestHead, calls, multiplex::ServiceCall,
@@ -35,11 +35,13 @@ use crate::{
         usage,
         watch::watch,
     },
-    provider::{self, Body, UpdateReason},
+    provider::{self, Body, ReturnAddress, UpdateReason},
     request::{
         FromObserver, age_here, ask_origin_here, backoffs,
         correct_claim::correct_claim,
-        derived, direct_call, export_batch, failover,
+        derived,
+        direct_call::DirectCall,
+        export_batch, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         partial, pass_on, serve_peer, suspicion, validate_here, zone_reads,
@@ -165,15 +167,14 @@ impl PeerService for PeerServer {
         watch(&self.0)
     }
 
-    async fn service(&self, from: &NodeName, call: ServiceCall) -> Result<BoxStream<'static, Bytes>, Rejection> {
-        if call.is_long_poll() {
-            return direct_call::start_here(&self.0, call);
-        }
-        let permit = self.0.admission.services.try_acquire(from).ok_or(Rejection::Overloaded)?;
-        let replies = direct_call::start_here(&self.0, call)?;
-        Ok(Box::pin(replies.inspect(move |_| {
-            let _held = &permit;
-        })))
+    fn service(&self, from: &NodeName, call: ServiceCall, address: ReturnAddress) -> Result<StartedCall, Rejection> {
+        let permit = if call.is_long_poll() {
+            None
+        } else {
+            Some(self.0.admission.services.try_acquire(from).ok_or(Rejection::Overloaded)?)
+        };
+        let cancel = DirectCall::from(&call).start_here(&self.0, address)?;
+        Ok(StartedCall { cancel, _permit: permit })
     }
 
     async fn exchange(

@@ -1,4 +1,4 @@
-//! The parts of a node that many threads use without a lock, on a scheduler that switches threads where it may do harm.
+//! The parts of a node that many threads use without a lock, or with several short ones, on a scheduler that switches threads where it may do harm.
 //!
 //! These are the node's own source files. They import atomics from `std`, snapshots from `arc_swap` and maps from `papaya`;
 //! here all three names mean this crate, whose `model` offers the same operations with a possible switch before and after
@@ -26,8 +26,12 @@ mod key_hasher;
 mod last_access;
 #[path = "../../src/core/registry/links.rs"]
 mod links;
+#[path = "../../src/app/key_actors/mailbox.rs"]
+mod mailbox;
 #[path = "../../src/util/published.rs"]
 mod published;
+#[path = "../../src/core/app/turns.rs"]
+mod turns;
 
 /// What the files above import from the rest of the node.
 mod key {
@@ -39,6 +43,9 @@ pub mod hash {
     pub use real_std::hash::*;
 }
 mod core {
+    pub mod app {
+        pub(crate) use crate::turns;
+    }
     pub mod registry {
         pub use crate::key_hasher::KeyHasher;
     }
@@ -66,7 +73,10 @@ mod claim {
     }
 }
 
-use real_std::{sync::Arc, time::Duration};
+use real_std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 pub use model::*;
 
@@ -77,6 +87,7 @@ use self::{
     index::{Index, IndexWriter},
     key::{Key, NodeName},
     last_access::LastAccess,
+    mailbox::{Mailbox, Need, Shift},
     published::Published,
 };
 
@@ -185,4 +196,104 @@ pub fn a_coin_is_spent_once() {
     let threads = [withdraw(), withdraw()];
     let granted = threads.into_iter().filter_map(|thread| thread.join().ok()).filter(|granted| *granted).count();
     assert_eq!(granted, 1);
+}
+
+/// An actor's mailbox, and what has become of its calls.
+struct Actor {
+    mailbox: Mailbox<u8>,
+    /// Each call that a worker has taken, with the number of its instance.
+    handled: sync::Mutex<Vec<(u8, u8)>>,
+    now: Instant,
+}
+
+impl Actor {
+    fn closed() -> Arc<Self> {
+        let now = tokio::time::Instant::now().into_std();
+        Arc::new(Self { mailbox: Mailbox::new(now), handled: sync::Mutex::default(), now })
+    }
+
+    fn running() -> Arc<Self> {
+        let actor = Self::closed();
+        assert!(actor.mailbox.open(actor.now).is_none());
+        actor
+    }
+
+    /// Makes a call, and works if it has to.
+    fn call(self: &Arc<Self>, call: u8) -> thread::JoinHandle<()> {
+        let actor = self.clone();
+        thread::spawn(move || {
+            if let (_, Need::Worker(shift)) = actor.mailbox.push(actor.now, call) {
+                actor.work(1, &shift);
+            }
+        })
+    }
+
+    fn work(&self, instance: u8, shift: &Shift) {
+        while let Some(call) = self.mailbox.pop(self.now, shift) {
+            self.handled.lock().expect("no panic").push((call, instance));
+            if !self.mailbox.continues(self.now, shift) {
+                return;
+            }
+        }
+    }
+
+    fn handled(&self) -> Vec<(u8, u8)> {
+        let mut handled = self.handled.lock().expect("no panic").clone();
+        handled.sort_unstable();
+        handled
+    }
+}
+
+fn join_all(threads: impl IntoIterator<Item = thread::JoinHandle<()>>) {
+    for thread in threads {
+        thread.join().expect("it ends");
+    }
+}
+
+/// A call that arrives while the instance starts, or while its worker ends, is handled once.
+pub fn no_call_stays_in_an_open_mailbox() {
+    let actor = Actor::closed();
+    let callers = [1, 2, 3].map(|call| actor.call(call));
+    if let Some(shift) = actor.mailbox.open(actor.now) {
+        actor.work(1, &shift);
+    }
+    join_all(callers);
+    assert_eq!(actor.handled(), [(1, 1), (2, 1), (3, 1)]);
+    assert!(actor.mailbox.idle_for(actor.now).is_some());
+}
+
+/// A call is either handled or given up, and the next one is handled in both cases.
+pub fn a_call_that_is_given_up_is_not_handled() {
+    let actor = Actor::running();
+    let (ticket, Need::Worker(shift)) = actor.mailbox.push(actor.now, 1) else { panic!("it has no worker yet") };
+    let worker = actor.clone();
+    let threads = [thread::spawn(move || worker.work(1, &shift)), actor.call(2)];
+    let is_given_up = actor.mailbox.give_up(actor.now, ticket).is_some();
+    join_all(threads);
+    assert_eq!(actor.handled(), if is_given_up { vec![(2, 1)] } else { vec![(1, 1), (2, 1)] });
+}
+
+/// The worker of an instance that has ended takes no call from its successor.
+pub fn calls_after_a_restart_reach_the_new_instance() {
+    let actor = Actor::running();
+    let (_, Need::Worker(shift)) = actor.mailbox.push(actor.now, 1) else { panic!("it has no worker yet") };
+    let worker = actor.clone();
+    let first = thread::spawn(move || worker.work(1, &shift));
+    actor.mailbox.close();
+    let _ = actor.mailbox.push(actor.now, 2);
+    actor.work(2, &actor.mailbox.open(actor.now).expect("a call waits"));
+    join_all([first]);
+    let handled = actor.handled();
+    assert!(handled == [(1, 1), (2, 2)] || handled == [(1, 2), (2, 2)], "{handled:?}");
+}
+
+/// A call that races with the idle timeout is handled, or waits for the next instance.
+pub fn an_idle_stop_loses_no_call() {
+    let actor = Actor::running();
+    let caller = actor.call(1);
+    let is_closed = actor.mailbox.close_if_idle(actor.now, Duration::ZERO);
+    join_all([caller]);
+    let waiting = actor.mailbox.take_all();
+    assert_eq!(actor.handled().len() + waiting.len(), 1);
+    assert!(is_closed || waiting.is_empty());
 }

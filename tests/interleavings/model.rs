@@ -14,7 +14,7 @@ pub use shuttle::thread;
 /// `std::sync` with interleaved atomics and locks.
 pub mod sync {
     pub use real_std::sync::*;
-    pub use shuttle::sync::{Mutex, atomic};
+    pub use shuttle::sync::{Mutex, MutexGuard, atomic};
 }
 
 /// The scheduler may switch threads at every use of one of its atomics.

@@ -18,4 +18,8 @@ races! {
     every_use_of_a_key_counts,
     pruning_keeps_concurrent_uses,
     a_coin_is_spent_once,
+    no_call_stays_in_an_open_mailbox,
+    a_call_that_is_given_up_is_not_handled,
+    calls_after_a_restart_reach_the_new_instance,
+    an_idle_stop_loses_no_call,
 }

@@ -19,7 +19,7 @@ use crate::{
     key::{Key, NodeName},
     net::wire::multiplex::ServiceCall,
     provider::{BoxError, CLIENT, Handlers, ToHandler, full},
-    request::{Undelivered, deliver_to, direct_call},
+    request::{Undelivered, deliver_to, direct_call::DirectCall},
     route_error::AttemptError,
     runtime::Shared,
     util::{body::buffer_prefix, header::header_value},
@@ -104,7 +104,7 @@ pub(crate) async fn send_directly<C: Call>(
     timeout: Duration,
 ) -> Option<Result<C::Reply, BoxError>> {
     let call = ServiceCall { path: path::<C>(to.service, to.version), key: key.clone(), body: encode(call) };
-    let mut replies = direct_call::start(shared, to.node, call).await?;
+    let mut replies = DirectCall::from(&call).start(shared, to.node).await?;
     let reply = async {
         let reply = tokio::time::timeout(timeout, replies.next()).await.map_err(|_| AttemptError::Timeout)?;
         decode_reply::<C>(&reply.ok_or("the reply is empty")??)
@@ -126,7 +126,8 @@ fn exchange<'a>(
 ) -> BoxFuture<'a, Result<Bytes, BoxError>> {
     Box::pin(async move {
         let reply = async {
-            match direct_call::start(shared, node, call.clone()).await {
+            let replies = DirectCall::from(&call).start(shared, node).await;
+            match replies {
                 Some(mut replies) => Ok(replies.next().await.ok_or("the reply is empty")??),
                 None => Box::pin(send_as_message(shared, node, call, method, when_full)).await,
             }

@@ -145,6 +145,11 @@ pub(crate) fn is_in_task() -> bool {
     CURRENT.try_with(|_| ()).is_ok()
 }
 
+/// Returns whether the caller is an actor or a loader of `key`, of any type.
+pub(crate) fn is_in_task_of(key: &Key) -> bool {
+    CURRENT.try_with(|task| task.id.key == *key).unwrap_or(false)
+}
+
 /// Runs `wait`, which waits for the task that `target` locates.
 ///
 /// # Errors

@@ -165,6 +165,10 @@ impl Drop for Queued {
 }
 
 impl MeteredCall {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.meter.shared
+    }
+
     /// Counts the call in the queue of `activity`, until it is [dequeued](Self::dequeue) or ends.
     pub(crate) fn enqueue(&mut self, activity: &Arc<Activity>) {
         self.queued = Some(activity.enqueue(1));

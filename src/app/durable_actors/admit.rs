@@ -3,21 +3,22 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::time::timeout;
 use tracing::{Instrument, Span, debug, warn};
 
 use super::{
     definition::{DurableError, ReplyLine, Response},
-    host::Host,
+    host::{Host, InUse},
     instance::{Instance, Reading, Slot, Standing, Turn},
     monitor::Unfit,
     record::RecordedOutcome,
+    reply::Port,
     state::{Cause, Job, State},
 };
 use crate::{
     app::{
-        common::{isolated, meter::MeteredCall, spans},
-        key_actors::{Admission, Order, Outcome, Outcomes, Payload},
+        common::{isolated, spans},
+        key_actors::{Answer, CallId, Order, Payload},
     },
     client::Barrier,
     core::app::{
@@ -25,6 +26,7 @@ use crate::{
         turns::Waiter,
     },
     key::Key,
+    provider::{Cancel, Responder},
     util::trace,
 };
 
@@ -46,42 +48,64 @@ struct Arrival {
 }
 
 impl Host {
-    pub(super) fn on_order(self: Arc<Self>, key: Key, order: Order, size_bytes: usize) -> Outcomes {
+    /// Starts the task of a call.
+    pub(super) fn on_order(
+        self: Arc<Self>,
+        key: Key,
+        order: Order,
+        size_bytes: usize,
+        responder: Responder,
+    ) -> Option<Cancel> {
         let is_read = matches!(order, Order::Read(..));
         let (terms, idempotency_key, request) = match order {
             Order::Call(terms, request) | Order::Read(terms, request) => (terms, None, request),
             Order::Once(terms, key, request) => (terms, Some(key), request),
         };
-        let intake = self.intake.clone();
-        let own_key = key.clone();
-        let mut call = self.meter.begin_call(key.clone());
-        let span = spans::handle(self.name(), &key, &self.shared().context.name);
-        let arrival = Arrival { idempotency_key, is_read, request, span: span.clone() };
-        let admission = async move {
-            match self.admit(&own_key, arrival, &mut call).await {
-                Ok((handled, response)) => {
-                    let outcome = async { Ok(count(call, response.await.map_err(|_| "the node has stopped")?)) };
-                    Admission::Taken { handled: handled.map(drop).boxed(), outcome: outcome.boxed() }
-                }
-                Err(refusal) => match self.refuse(refusal) {
-                    Some(result) => Admission::Refused(Ok(count(call, Response { result, should_repeat: false }))),
-                    None => {
-                        call.skip();
-                        Admission::Refused(Ok(Outcome::Elsewhere))
-                    }
-                },
-            }
-        };
-        intake.answer(key, terms, size_bytes, admission.instrument(span).boxed())
+        let answer = self.intake.admit(&key, terms, size_bytes, responder)?;
+        let context = &self.shared().context;
+        if !context.is_running() {
+            answer.redirect();
+            return None;
+        }
+        let weak_answer = answer.downgrade();
+        let span = spans::handle(self.name(), &key, &context.name);
+        context.spawn(self.clone().serve(key, terms.id, Arrival { idempotency_key, is_read, request, span }, answer));
+        Some(Box::new(move || weak_answer.abandon()))
     }
 
-    /// Waits for the call's turn, and [starts](super::host::InUse::start) its handler.
+    async fn serve(self: Arc<Self>, key: Key, id: CallId, arrival: Arrival, answer: Answer) {
+        if !answer.has_caller() {
+            return;
+        }
+        let span = arrival.span.clone();
+        let admitted = tokio::select! {
+            biased;
+            admitted = self.admit(&key, arrival, &answer).instrument(span) => Some(admitted),
+            () = answer.until_left() => return,
+            () = self.withdrawals.until_withdrawn(&key, id) => None,
+        };
+        match admitted {
+            Some(Ok((instance, turn, job))) if answer.has_caller() => instance.run_call(turn, job, answer).await,
+            Some(Ok((instance, turn, _))) => {
+                // The instance becomes idle only if its turn is free.
+                drop(turn);
+                drop(instance);
+            }
+            Some(Err(refusal)) => match self.refuse(refusal) {
+                Some(result) => Port::Caller(answer).send(Response { result, should_repeat: false }),
+                None => answer.redirect(),
+            },
+            None => answer.withdraw(),
+        }
+    }
+
+    /// Waits for the call's turn, with a state to build on.
     async fn admit(
         self: &Arc<Self>,
         key: &Key,
         arrival: Arrival,
-        call: &mut MeteredCall,
-    ) -> Result<(oneshot::Receiver<()>, oneshot::Receiver<Response>), Refusal> {
+        answer: &Answer,
+    ) -> Result<(InUse, Turn, Job), Refusal> {
         let Arrival { idempotency_key, is_read, request, span } = arrival;
         if !self.monitor.is_settled() {
             self.check_fitness()?;
@@ -89,7 +113,7 @@ impl Host {
         }
         self.check_fitness()?;
         let instance = self.enter(key).ok_or(Refusal::Elsewhere)?;
-        call.enqueue(&instance.activity);
+        answer.enqueue(&instance.activity);
         let (turn, cause) = match idempotency_key {
             None => (self.prepare(&instance).await?, if is_read { Cause::Read } else { Cause::Call }),
             Some(key) => {
@@ -105,7 +129,7 @@ impl Host {
             drop(instance);
             return Err(self.wait_for_majority().boxed().await);
         }
-        Ok(instance.start(turn, Job { request, cause, span }))
+        Ok((instance, turn, Job { request, cause, span }))
     }
 
     pub(super) fn check_fitness(&self) -> Result<(), Refusal> {
@@ -281,14 +305,4 @@ impl Host {
             None => tracing::info!(actor = self.name(), id, seen, found, "{message}"),
         }
     }
-}
-
-/// Ends `call` with its response, and returns that for the caller.
-fn count(call: MeteredCall, response: Response) -> Outcome {
-    match &response.result {
-        _ if response.should_repeat => call.skip(),
-        Ok(_) => call.end(None),
-        Err(error) => call.end(Some(&error.to_string())),
-    }
-    response.into_outcome()
 }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     app::key_actors::{Order, Outcome, Payload, Protocol, decode_order},
     encoding::{digest::is_equivalent, json, message, round_trip::Original, size},
-    provider::{BoxError, reply_line, success_line},
+    provider::success_line,
 };
 
 /// Leaves room for the envelope within the 4 MiB of a reply.
@@ -89,22 +89,6 @@ fn is_result(name: &str) -> bool {
     name.split('<').next() == type_name::<Result<(), ()>>().split('<').next()
 }
 
-impl Response {
-    pub(super) fn into_outcome(self) -> Outcome {
-        Outcome::Reply(Payload::new(self))
-    }
-
-    /// Encodes an outcome whose reply is a `Response`.
-    pub(super) fn encode_outcome(outcome: Result<Outcome, BoxError>) -> Vec<u8> {
-        let outcome = outcome.map(|outcome| outcome.map(Payload::downcast::<Self>));
-        if let Ok(Outcome::Reply(Self { result: Ok(ReplyLine(line)), .. })) = outcome {
-            return line;
-        }
-        let without_reply = |Self { result, should_repeat }| Response { result: result.map(drop), should_repeat };
-        reply_line(outcome.map(|outcome| outcome.map(without_reply)))
-    }
-}
-
 fn load<D: Durable>(record: Option<&[u8]>) -> anyhow::Result<D> {
     let Some(record) = record else { return Ok(D::default()) };
     let old = OldState::parse(record)?;
@@ -124,8 +108,9 @@ impl<D: Durable> Behavior for Typed<D> {
     }
 
     fn reply_line(&self, reply: Payload) -> Result<ReplyLine, String> {
-        let response = Response::<D::Reply> { result: Ok(reply.downcast()), should_repeat: false };
-        success_line(Outcome::Reply(response)).map(ReplyLine)
+        let reply: D::Reply = reply.downcast();
+        let plain = D::plain_reply(&reply);
+        success_line(Outcome::Reply(Response { result: Ok(reply), should_repeat: false }), plain).map(ReplyLine)
     }
 
     fn load(&self, record: Option<&[u8]>) -> anyhow::Result<Payload> {

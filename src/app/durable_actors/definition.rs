@@ -10,6 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -23,6 +24,7 @@ use crate::{
     app::key_actors::{ActorContext, IdType, Protocol},
     client::{Client, HandlerRun},
     core::app::change::MessageId,
+    encoding::plain::Plain,
 };
 
 /// The state of an actor that survives crashes. A new one starts as its `Default`. Encoded, it has at most 16 MiB.
@@ -82,6 +84,16 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Calls to this actor fail, and the stored state stays.
     fn migrate(old: &OldState) -> anyhow::Result<Self> {
         old.decode()
+    }
+
+    #[doc(hidden)]
+    fn plain_request(request: &Self::Request) -> Option<Plain> {
+        Plain::of(request)
+    }
+
+    #[doc(hidden)]
+    fn plain_reply(reply: &Self::Reply) -> Option<Plain> {
+        Plain::of(reply)
     }
 }
 
@@ -315,7 +327,7 @@ pub enum DurableError {
 
 /// The whole answer to a successful call, encoded. That precedes the save, so that a reply which cannot travel undoes its call.
 #[derive(Default)]
-pub(super) struct ReplyLine(pub(super) Vec<u8>);
+pub(super) struct ReplyLine(pub(super) Bytes);
 
 /// What the caller's node gets.
 #[derive(Serialize, Deserialize)]
@@ -326,7 +338,9 @@ pub(super) struct Response<R = ReplyLine> {
 }
 
 pub(super) fn protocol<D: Durable>() -> &'static Protocol {
-    &const { Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME) }
+    &const {
+        Protocol::durable::<D::Request, Response<D::Reply>>(D::NAME, |request| D::plain_request(request.downcast_ref()))
+    }
 }
 
 fn unencodable(error: String) -> SendError {

@@ -20,6 +20,7 @@ use super::{
     quota::Quotas,
     store::{StateId, Store},
     watch::table::WatchTable,
+    withdrawals::Withdrawals,
 };
 use crate::{
     app::{
@@ -56,7 +57,8 @@ pub(super) struct Host {
     deliveries: Mutex<Deliveries>,
     backlog: Mutex<Backlog>,
     neighbours: Mutex<Neighbours>,
-    pub(super) intake: Arc<Intake>,
+    pub(super) intake: Intake,
+    pub(super) withdrawals: Withdrawals,
     pub(super) warnings: Warnings,
     /// Notified when the last instance has ended.
     pub(super) emptied: Notify,
@@ -125,17 +127,19 @@ impl Host {
             rivalry: Rivalry::default(),
         };
         let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store, &home.stores));
+        let meter = Meter::new(home.shared.clone());
         Self {
             sender: Arc::new(Sender::new(Client::new(home.shared.clone()), settings.protocol, monitor.clone())),
             monitor,
-            meter: Meter::new(home.shared.clone()),
+            intake: Intake { shared: home.shared.clone(), actor: name, meter: meter.clone() },
+            meter,
             quotas: Quotas::new(settings.concurrent_handlers_max),
             watches: WatchTable::new(),
             clock_reads: SingleFlight::default(),
             deliveries: Mutex::new(Deliveries::new(settings.concurrent_handlers_max.is_some())),
             backlog: Mutex::default(),
             neighbours: Mutex::default(),
-            intake: Intake::new(home.shared.clone(), name),
+            withdrawals: Withdrawals::default(),
             group: CurrentGroup::new(&home.shared, settings.protocol.service_id()),
             warnings: Warnings::default(),
             emptied: Notify::new(),

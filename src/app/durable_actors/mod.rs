@@ -9,7 +9,7 @@
 // | `behavior` | hides the actor's types from the host |
 // | `registration`, `host` | registers a type, and keeps the table of its actors |
 // | `instance`, `state` | one actor in memory |
-// | `admit`, `run`, `reply` | a call: its wait, its handler and save, and its reply |
+// | `admit`, `withdrawals`, `run`, `reply` | a call: its wait, the end of that, its handler and save, and its reply |
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
 // | `quota`, `handler_permit`, `attempts` | the limits that deliveries share, and the records that count their crashes |
 // | `id_check` | refuses an id whose fields have changed |
@@ -54,6 +54,7 @@ mod state;
 mod store;
 mod wake;
 mod watch;
+mod withdrawals;
 
 #[cfg(feature = "postgres")]
 pub use deadpool_postgres;

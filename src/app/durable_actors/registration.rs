@@ -2,11 +2,9 @@
 
 use std::{marker::PhantomData, sync::Arc};
 
-use futures::StreamExt;
-
 use super::{
     behavior::{Behavior, Settings, Typed},
-    definition::{Durable, Response},
+    definition::Durable,
     host::Host,
     id_check::{IdCheck, IdVerdict},
     store::{StateId, Store},
@@ -17,7 +15,7 @@ use crate::{
             Home, Service,
             calls::{Link, linked, serve},
         },
-        key_actors::{Outcome, Withdraw, only},
+        key_actors::{Outcome, Withdraw, notice},
     },
     config::ConfigError,
     core::membership::ServiceId,
@@ -69,13 +67,13 @@ impl Service for DurableType {
         let service = (id.name.as_str(), id.version);
         let link = self.link.clone();
         let behavior = self.behavior.clone();
-        let handlers = handlers.on_any_key(&self.settings.protocol.orders, move |key, text| {
+        let handlers = handlers.on_any_key(&self.settings.protocol.orders, move |key, text, address| {
             let order = behavior.decode_order(text)?;
-            let outcomes = match linked(&link) {
-                Ok(host) => host.on_order(key, order, text.len()),
-                Err(_) => only(Ok(Outcome::Elsewhere)),
+            let Ok(host) = linked(&link) else {
+                address.accept().reply(notice(Outcome::Elsewhere));
+                return Ok(None);
             };
-            Ok(outcomes.map(Response::encode_outcome))
+            Ok(host.on_order(key, order, text.len(), address.accept()))
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_wake);
@@ -118,7 +116,7 @@ impl Service for DurableType {
 
 impl Host {
     async fn on_withdraw(self: Arc<Self>, key: Key, Withdraw(id): Withdraw) {
-        self.intake.withdraw(key, id);
+        self.withdrawals.withdraw(key, id);
     }
 
     async fn on_check_id(self: Arc<Self>, key: Key, check: IdCheck) -> Result<IdVerdict, String> {

@@ -7,11 +7,15 @@ use super::{
     definition::{DurableError, ReplyLine, Response},
     store::SaveError,
 };
-use crate::client::Opener;
+use crate::{
+    app::key_actors::{Answer, Outcome},
+    client::Opener,
+    provider::reply_line,
+};
 
 /// A call that has been handled.
 pub(super) struct Call {
-    pub(super) port: oneshot::Sender<Response>,
+    pub(super) port: Port,
     pub(super) result: Result<ReplyLine, DurableError>,
     pub(super) effect: Effect,
     /// Whether its handler may run again after a conflict, or a save with an unknown outcome.
@@ -21,10 +25,36 @@ pub(super) struct Call {
     pub(super) span: Span,
 }
 
+/// Who gets the response to a request.
+pub(super) enum Port {
+    Caller(Answer),
+    /// The task that delivers a message or a timer.
+    Delivery(oneshot::Sender<Response>),
+}
+
 pub(super) enum Effect {
     None,
     /// Later handlers wait for its save before they call others.
     Change(Opener),
+}
+
+impl Port {
+    pub(super) fn send(self, response: Response) {
+        match self {
+            Self::Caller(answer) => respond(answer, response),
+            Self::Delivery(port) => drop(port.send(response)),
+        }
+    }
+}
+
+fn respond(answer: Answer, Response { result, should_repeat }: Response) {
+    let error = match result {
+        Ok(ReplyLine(line)) => return answer.reply(line, None),
+        Err(error) => error,
+    };
+    let reason = error.to_string();
+    let line = reply_line(Ok(Outcome::Reply(Response::<()> { result: Err(error), should_repeat })), None);
+    if should_repeat { answer.repeat(line) } else { answer.reply(line, Some(&reason)) }
 }
 
 impl Call {
@@ -32,7 +62,7 @@ impl Call {
         if let Effect::Change(opener) = self.effect {
             opener.open();
         }
-        let _ = self.port.send(Response { result: self.result, should_repeat: false });
+        self.port.send(Response { result: self.result, should_repeat: false });
     }
 
     /// Fails a call of a failed round.
@@ -42,7 +72,7 @@ impl Call {
         let error = if may_be_saved { DurableError::Unknown(reason) } else { undone(reason, self.has_changed_others) };
         let may_help = may_be_saved || matches!(cause, SaveError::Conflict);
         let should_repeat = self.is_repeatable && may_help;
-        let _ = self.port.send(Response { result: Err(error), should_repeat });
+        self.port.send(Response { result: Err(error), should_repeat });
     }
 
     /// Fails a call that has built on a failed round.
@@ -50,7 +80,7 @@ impl Call {
         let error =
             undone("the store has not confirmed the state that it built on".to_owned(), self.has_changed_others);
         let should_repeat = self.is_repeatable;
-        let _ = self.port.send(Response { result: Err(error), should_repeat });
+        self.port.send(Response { result: Err(error), should_repeat });
     }
 }
 

@@ -1,5 +1,5 @@
-//! The second half of a call: its handler, and the [round](crate::core::app::commits) that releases its reply. It runs in a task
-//! of its own, so it does not end with its caller.
+//! The second half of a call: its handler, and the [round](crate::core::app::commits) that releases its reply. It does not
+//! end with its caller.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,14 +11,14 @@ use super::{
     host::InUse,
     instance::Turn,
     outbox::Outbox,
-    reply::{Call, Effect, undone},
+    reply::{Call, Effect, Port, undone},
     state::{Cause, Job, WOULD_CHANGE},
     store::SaveError,
 };
 use crate::{
     app::{
         common::{deadlock::Task, is_panic, isolated, spans},
-        key_actors::ActorContext,
+        key_actors::{ActorContext, Answer},
     },
     client::{Barrier, Client, HandlerRun},
     core::app::{
@@ -33,22 +33,28 @@ use crate::{
 const ERROR_CHARACTERS_MAX: usize = 100_000;
 
 impl InUse {
-    /// Starts a handler. The first receiver completes when that has returned, and the second has the response.
+    /// Starts the handler of a message or a timer. The first receiver completes when that has returned, and the second has the response.
     pub(super) fn start(self, turn: Turn, job: Job) -> (oneshot::Receiver<()>, oneshot::Receiver<Response>) {
         let (port, response) = oneshot::channel();
         let (running, returned) = oneshot::channel();
         let host = self.host.clone();
-        host.shared().context.spawn(self.run(turn, job, running, port));
+        host.shared().context.spawn(self.run(turn, job, Port::Delivery(port), move || drop(running)));
         (returned, response)
     }
 
-    async fn run(self, turn: Turn, job: Job, running: oneshot::Sender<()>, port: oneshot::Sender<Response>) {
+    /// Runs the handler of a call, and the rounds that it starts.
+    pub(super) async fn run_call(self, turn: Turn, job: Job, answer: Answer) {
+        let notice = answer.downgrade();
+        self.run(turn, job, Port::Caller(answer), move || notice.defer()).await;
+    }
+
+    async fn run(self, turn: Turn, job: Job, port: Port, on_return: impl FnOnce()) {
         // The tasks of a killed node end one by one, and pass their turns and permits on.
         if !self.host.shared().context.is_running() {
             return;
         }
         let first = self.handle(turn, job, port).await;
-        drop(running);
+        on_return();
         // The next handler runs beside these rounds, because it may wait for one of their replies.
         let mut next = first;
         while let Some(round) = next {
@@ -57,7 +63,7 @@ impl InUse {
     }
 
     /// Runs the handler, and adds its call to the next round. Returns that if no round is running.
-    async fn handle(&self, mut turn: Turn, job: Job, port: oneshot::Sender<Response>) -> Option<Round<Call>> {
+    async fn handle(&self, mut turn: Turn, job: Job, port: Port) -> Option<Round<Call>> {
         let host = &self.host;
         let slot = &mut *turn;
         let (state, epoch) = slot.state.as_mut().expect("a call is admitted only with a state");
@@ -83,7 +89,7 @@ impl InUse {
                     if let Some(read) = basis {
                         self.commits().end_read(read);
                     }
-                    let _ = port.send(Response { result: Err(undone(reason, has_changed_others())), should_repeat: true });
+                    port.send(Response { result: Err(undone(reason, has_changed_others())), should_repeat: true });
                     return None;
                 }
                 context.run.note_temporary(&reason);

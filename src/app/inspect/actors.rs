@@ -158,7 +158,11 @@ impl Actors {
     }
 
     /// Inspects the actor of `key`. A key actor that is not running is placed as a caller of `version` would, or of the highest one.
-    fn inspect_key<'a>(&'a self, key: &'a Key, version: Option<u16>) -> BoxFuture<'a, Result<ActorInfo, InspectError>> {
+    pub(crate) fn inspect_key<'a>(
+        &'a self,
+        key: &'a Key,
+        version: Option<u16>,
+    ) -> BoxFuture<'a, Result<ActorInfo, InspectError>> {
         Box::pin(async move {
             let replies = self.ask_all(key, &Describe).await?;
             let is_durable = self.kind_of(&replies)?;

@@ -1,11 +1,11 @@
 //! Sends a request to an actor's host once.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::HeaderValue;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::timeout};
 
 use super::{
     messages::{CallId, Outcome, TOO_MANY_CALLS, TOO_MANY_INSTANCES, Withdraw},
@@ -19,13 +19,15 @@ use crate::{
     client::{Client, MessageError, UNREADABLE},
     core::app::Group,
     key::{Key, NodeName},
-    net::{
-        CallError,
-        wire::{Rejection, multiplex::ServiceCall},
-    },
-    request::{Undelivered, direct_call},
+    net::{CallError, wire::Rejection},
+    provider::Replies,
+    request::{Undelivered, direct_call::DirectCall},
     route_error::AttemptError,
+    runtime::context::CalledType,
 };
+
+/// Until then, an attempt only waits for its reply. It notices neither the death of a node nor a cycle.
+const QUICK_REPLY: Duration = Duration::from_millis(50);
 
 /// The client that requests to actors count as if each takes a stream, so that they cannot take all streams to a peer.
 const ACTORS: HeaderValue = HeaderValue::from_static("actors");
@@ -50,63 +52,87 @@ pub(super) type Sent = Result<Result<Outcome, Unanswered>, Undelivered>;
 pub(super) struct Delivery<'a> {
     pub(super) protocol: &'static Protocol,
     pub(super) client: &'a Client,
-    pub(super) group: &'a Group,
-    pub(super) node: &'a NodeName,
+    pub(super) called: Arc<CalledType>,
+    pub(super) node: NodeName,
     pub(super) key: &'a Key,
+    pub(super) id: CallId,
+    pub(super) order: Bytes,
     pub(super) is_repeatable: bool,
     /// Notified when the handler has returned without a reply.
     pub(super) deferred: Notify,
 }
 
 impl Delivery<'_> {
-    pub(super) async fn send(&self, order: Bytes) -> Sent {
+    /// Sends the order, if that needs no wait.
+    pub(super) fn start(&self) -> Option<Replies<CallError>> {
+        self.call().start_if_connected(self.client.shared(), &self.node)
+    }
+
+    /// Returns the outcome of a [started](Self::start) attempt, if it arrives soon.
+    pub(super) async fn quick_outcome(&self, replies: &mut Replies<CallError>) -> Option<Sent> {
+        timeout(QUICK_REPLY, self.outcome(replies)).await.ok()
+    }
+
+    /// Returns the outcome of the attempt, and sends its order unless that has been [`started`](Self::start).
+    pub(super) async fn finish(&self, mut started: Option<Replies<CallError>>) -> Sent {
         let shared = self.client.shared();
-        let call = ServiceCall { path: self.protocol.orders.path(), key: self.key.clone(), body: order.clone() };
-        let Some(mut replies) = direct_call::start(shared, self.node, call).await else {
-            return self.send_as_message(order).boxed().await;
-        };
+        if started.is_none() {
+            started = self.call().start(shared, &self.node).await;
+        }
+        let Some(mut replies) = started else { return self.send_as_message().boxed().await };
+        tokio::select! {
+            biased;
+            sent = self.outcome(&mut replies) => sent,
+            _ = shared.lookup.view.wait_for(|view| !view.is_alive(&self.node)), if self.is_repeatable => Err(broken()),
+        }
+    }
+
+    fn call(&self) -> DirectCall<'_> {
+        DirectCall { path: &self.called.path, key: self.key, body: &self.order }
+    }
+
+    /// Cancel safe.
+    async fn outcome(&self, replies: &mut Replies<CallError>) -> Sent {
+        let node = || self.node.clone();
         loop {
-            let reply = tokio::select! {
-                biased;
-                reply = replies.next() => reply,
-                _ = shared.lookup.view.wait_for(|view| !view.is_alive(self.node)), if self.is_repeatable => None,
-            };
-            let node = self.node.clone();
-            let line = match reply {
+            let line = match replies.next().await {
                 Some(Ok(line)) => line,
-                Some(Err(CallError::Refused(rejection))) => return refused(self.protocol, node, rejection),
+                Some(Err(CallError::Refused(rejection))) => return refused(self.protocol, node(), rejection),
                 Some(Err(_)) | None => return Err(broken()),
             };
             match self.protocol.orders.reply(&line) {
                 Ok(Ok(Outcome::Delivered)) => {}
                 Ok(Ok(Outcome::Deferred)) => self.deferred.notify_one(),
-                Ok(outcome) => return Ok(outcome.map_err(|reason| of_host(MessageError::Handler { node, reason }))),
-                Err(reason) => return Ok(Err(of_host(MessageError::Reply { node, reason }))),
+                Ok(Ok(outcome)) => return Ok(Ok(outcome)),
+                Ok(Err(reason)) => return Ok(Err(of_host(MessageError::Handler { node: node(), reason }))),
+                Err(reason) => return Ok(Err(of_host(MessageError::Reply { node: node(), reason }))),
             }
         }
     }
 
-    /// Keeps asking the host to withdraw the call `id`, which may not have arrived yet. The call's own outcome shows the result.
-    pub(super) fn withdraw(&self, id: CallId) -> BoxFuture<'_, Infallible> {
+    /// Keeps asking the host to withdraw the call, which may not have arrived yet. The call's own outcome shows the result.
+    pub(super) fn withdraw(&self) -> BoxFuture<'_, Infallible> {
         Box::pin(async move {
             let shared = self.client.shared();
             let service = self.protocol.service_id();
-            let to = Address { node: self.node, service: &service.name, version: service.version };
+            let to = Address { node: &self.node, service: &service.name, version: service.version };
             let limit = shared.context.config.profile.idle_timeout;
             let mut retry = Retry::default();
             loop {
-                let _ = calls::send(shared, to, self.key, &Withdraw(id), limit, WhenFull::Wait).await;
+                let _ = calls::send(shared, to, self.key, &Withdraw(self.id), limit, WhenFull::Wait).await;
                 retry.pause_long(shared).await;
             }
         })
     }
 
-    async fn send_as_message(&self, order: Bytes) -> Sent {
-        if group(self.protocol, self.client).hosts(self.key).next() != Some(self.node) {
+    async fn send_as_message(&self) -> Sent {
+        if group(self.protocol, self.client).hosts(self.key).next() != Some(&self.node) {
             return Ok(Ok(Outcome::Elsewhere));
         }
-        let mut outcomes =
-            self.client.stream_at(&self.protocol.orders, self.node, self.key, order, Some(ACTORS)).await?;
+        let mut outcomes = self
+            .client
+            .stream_at(&self.protocol.orders, &self.node, self.key, self.order.clone(), Some(ACTORS))
+            .await?;
         while let Some(outcome) = outcomes.next().await {
             match outcome {
                 Ok(Outcome::Delivered) => {}
@@ -120,22 +146,28 @@ impl Delivery<'_> {
 
     /// Returns whether the same incarnation of the host can still be reached.
     fn is_connected(&self) -> bool {
-        group(self.protocol, self.client).on(self.node) == self.group.on(self.node)
-            && self.client.shared().peers.is_connected(self.node)
+        group(self.protocol, self.client).on(&self.node) == self.called.group.on(&self.node)
+            && self.client.shared().peers.is_connected(&self.node)
     }
 }
 
 /// Returns the current group of an actor type, which this node need not host.
 pub(crate) fn group(protocol: &Protocol, client: &Client) -> Arc<Group> {
+    called_type(protocol, client).group.clone()
+}
+
+pub(super) fn called_type(protocol: &Protocol, client: &Client) -> Arc<CalledType> {
+    let shared = client.shared();
     let id = (protocol.name(), protocol.version());
-    let view = client.view();
-    let mut groups = client.shared().context.services.actor_groups.lock().expect("no panic under this lock");
-    if let Some(group) = groups.get(&id).filter(|group| Arc::ptr_eq(&group.view, &view)) {
-        return group.clone();
+    let view = shared.lookup.view.load();
+    let types = shared.context.services.called_types.pin();
+    if let Some(called) = types.get(&id).filter(|called| Arc::ptr_eq(&called.group.view, &view)) {
+        return called.clone();
     }
-    let group = Arc::new(Group::new(view, &protocol.service_id()));
-    groups.insert(id, group.clone());
-    group
+    let group = Arc::new(Group::new(view.clone(), &protocol.service_id()));
+    let called = Arc::new(CalledType { group, path: protocol.orders.path() });
+    types.insert(id, called.clone());
+    called
 }
 
 fn of_host(error: MessageError) -> Unanswered {

@@ -1,27 +1,51 @@
 //! What a host needs of an actor type. An application compiles this for each of its types, but not the host.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use ractor::{Actor, ActorCell, SpawnErr};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::JoinHandle;
 
 use super::{
     actor::{Activation, KeyActor},
+    context::ActorContext,
     messages::{Order, Outcome},
     observed::{Observed, Recorder},
     payload::{Payload, PendingReply, reply_channel},
     protocol::{Protocol, decode_order},
 };
 use crate::{
-    encoding::{round_trip::BestEncoding, value},
-    provider::{BoxError, reply_line},
+    encoding::{plain::Plain, round_trip::BestEncoding, value},
+    provider::reply_line,
 };
 
 /// An actor's message, and the reply to it.
 type Question = (Payload, Box<dyn PendingReply>);
 /// An actor, and the handle that completes when it has stopped.
 type Spawned = Result<(ActorCell, JoinHandle<()>), SpawnErr>;
+
+/// An actor type in memory without its types.
+pub(crate) struct Behavior {
+    pub(crate) protocol: &'static Protocol,
+    pub(crate) idle_timeout: Duration,
+    /// With this many instances on the node, no new one starts.
+    pub(crate) instances_max: usize,
+    /// Whether the actors hand over any state.
+    pub(crate) has_state: bool,
+    pub(crate) decode_order: fn(&[u8]) -> Result<Order, String>,
+    pub(crate) memory: MemoryCodec,
+    /// Merges an older state into a newer one.
+    pub(crate) merge: fn(Payload, Payload) -> Option<Payload>,
+    pub(crate) engine: Engine,
+}
+
+/// The encoding of the state that an instance hands over.
+pub(crate) struct MemoryCodec {
+    pub(super) encode: fn(Payload) -> Result<BestEncoding, String>,
+    pub(super) decode: fn(&[u8]) -> Result<DecodedState, String>,
+}
 
 /// A state that has been handed over.
 pub(super) struct DecodedState {
@@ -30,12 +54,31 @@ pub(super) struct DecodedState {
     pub(super) dropped_field: Option<String>,
 }
 
+/// What runs the handlers.
+pub(crate) enum Engine {
+    Methods(&'static Methods),
+    Ractor(Arc<dyn RactorActors>),
+}
+
+/// A type that is written as methods.
+pub(crate) struct Methods {
+    /// Returns the state of a new instance, from what its predecessor has handed over.
+    pub(crate) unpack: fn(Option<Payload>) -> Payload,
+    /// Returns what an instance hands over, if anything.
+    pub(crate) pack: fn(Payload) -> Option<Payload>,
+    /// Runs the method of a request on a state.
+    pub(crate) handle: for<'a> fn(&'a mut Payload, Payload, &'a ActorContext) -> BoxFuture<'a, EncodedReply>,
+}
+
+/// What a method has returned.
+pub(crate) struct EncodedReply {
+    pub(crate) line: Bytes,
+    /// Its failure, for the statistics.
+    pub(crate) error: Option<String>,
+}
+
 /// A [`KeyActor`] without its types. The function that makes the actors implements it.
-pub(super) trait Behavior: Send + Sync {
-    fn protocol(&self) -> &'static Protocol;
-    fn idle_timeout(&self) -> Duration;
-    fn decode_order(&self, encoded: &[u8]) -> Result<Order, String>;
-    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>) -> Vec<u8>;
+pub(crate) trait RactorActors: Send + Sync {
     fn spawn(
         &self,
         recorder: Recorder,
@@ -44,30 +87,39 @@ pub(super) trait Behavior: Send + Sync {
     ) -> BoxFuture<'_, Spawned>;
     fn message(&self, request: Payload) -> Question;
     fn hand_over(&self) -> Option<Question>;
-    /// Puts `message` into the mailbox. Returns false if the actor has stopped.
+    /// Puts `message` into ractor's mailbox. Returns false if the actor has stopped.
     fn send(&self, actor: &ActorCell, message: Payload) -> bool;
-    fn encode_state(&self, state: Payload) -> Result<BestEncoding, String>;
-    fn decode_state(&self, encoded: &[u8]) -> Result<DecodedState, String>;
-    fn merge(&self, newer: Payload, older: Payload) -> Option<Payload>;
+    fn encode_reply(&self, reply: Payload) -> Bytes;
 }
 
-impl<A: KeyActor, F: Fn() -> A + Send + Sync> Behavior for F {
-    fn protocol(&self) -> &'static Protocol {
-        Protocol::of::<A>()
+impl Behavior {
+    pub(crate) fn of_key_actor<A: KeyActor>(make: impl Fn() -> A + Send + Sync + 'static) -> Self {
+        Self {
+            protocol: Protocol::of::<A>(),
+            idle_timeout: A::IDLE,
+            instances_max: usize::MAX,
+            has_state: make.hand_over().is_some(),
+            decode_order: decode_order::<A::Request>,
+            memory: MemoryCodec::of::<A::Memory>(),
+            merge: |newer, older| A::merge(newer.downcast(), older.downcast()).map(Payload::new),
+            engine: Engine::Ractor(Arc::new(make)),
+        }
     }
+}
 
-    fn idle_timeout(&self) -> Duration {
-        A::IDLE
+impl MemoryCodec {
+    pub(crate) fn of<M: Serialize + DeserializeOwned + Send + 'static>() -> Self {
+        Self { encode: |state| value::encode_best(state.downcast_ref::<M>()), decode: decode_state::<M> }
     }
+}
 
-    fn decode_order(&self, encoded: &[u8]) -> Result<Order, String> {
-        decode_order::<A::Request>(encoded)
-    }
+fn decode_state<M: Serialize + DeserializeOwned + Send + 'static>(encoded: &[u8]) -> Result<DecodedState, String> {
+    let state: M = value::decode_changed(encoded)?;
+    let dropped_field = value::dropped_field(encoded, &state);
+    Ok(DecodedState { state: Payload::new(state), dropped_field })
+}
 
-    fn encode_outcome(&self, outcome: Result<Outcome, BoxError>) -> Vec<u8> {
-        reply_line(outcome.map(|outcome| outcome.map(Payload::downcast::<A::Reply>)))
-    }
-
+impl<A: KeyActor, F: Fn() -> A + Send + Sync> RactorActors for F {
     fn spawn(
         &self,
         recorder: Recorder,
@@ -93,18 +145,10 @@ impl<A: KeyActor, F: Fn() -> A + Send + Sync> Behavior for F {
         actor.send_message(message.downcast::<A::Msg>()).is_ok()
     }
 
-    fn encode_state(&self, state: Payload) -> Result<BestEncoding, String> {
-        value::encode_best(state.downcast_ref::<A::Memory>())
-    }
-
-    fn decode_state(&self, encoded: &[u8]) -> Result<DecodedState, String> {
-        let state: A::Memory = value::decode_changed(encoded)?;
-        let dropped_field = value::dropped_field(encoded, &state);
-        Ok(DecodedState { state: Payload::new(state), dropped_field })
-    }
-
-    fn merge(&self, newer: Payload, older: Payload) -> Option<Payload> {
-        A::merge(newer.downcast(), older.downcast()).map(Payload::new)
+    fn encode_reply(&self, reply: Payload) -> Bytes {
+        let reply: A::Reply = reply.downcast();
+        let plain = Plain::of(&reply);
+        reply_line(Ok(Outcome::Reply(reply)), plain)
     }
 }
 

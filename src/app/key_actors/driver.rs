@@ -1,5 +1,7 @@
 //! The task that carries out the [handoff protocol](crate::core::app::handoff) for one key: it claims the key, runs
 //! the instance, and offers its state to the next host.
+//!
+//! While an instance only waits for calls, its driver ends. Whatever concerns the key then [starts another](Host::wake_driver).
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -9,13 +11,13 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use rand::RngExt;
-use tokio::{sync::Notify, task::JoinHandle, time::timeout};
+use tokio::{sync::Notify, time::timeout};
 use tracing::{debug, error, warn};
 
 use super::{
     actor::Activation,
-    host::{Entry, Host, SUPERSEDED},
-    instance::Instance,
+    host::{Entry, Host, Running, SUPERSEDED},
+    instance::{Calls, Instance, Stop, now},
     messages::{Claim, Offer, Release, TOO_MANY_INSTANCES},
     payload::Payload,
 };
@@ -38,18 +40,16 @@ use crate::{
 };
 
 const HAS_ENTRY: &str = "only its driver removes an entry";
+const HAS_INSTANCE: &str = "only its driver removes an instance";
 
-/// Why a running instance is stopped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stop {
-    Idle,
-    Move,
-    /// It was started only to show its empty state.
-    Probe,
+/// What the driver of a running instance does next.
+enum Review {
+    Stop(Stop),
+    /// It waits for the instance to end, or for a change.
+    Watch,
+    /// It ends, and the instance stays.
+    Rest,
 }
-
-/// An instance, and the handle that completes when it has stopped.
-type Started = (Arc<Instance>, JoinHandle<()>);
 
 pub(super) struct Driver {
     host: Arc<Host>,
@@ -71,7 +71,7 @@ impl Driver {
                 () = self.host.overdue.cancelled() => {
                     self.host.report_loss(&self.key, "no other node took it before this one stopped");
                     // The entry stays, so that no successor starts beside an instance that is still stopping.
-                    self.entry(|entry| entry.answer_callers(&Ok(None)));
+                    self.turn_calls_away();
                 }
             }
         })
@@ -80,10 +80,14 @@ impl Driver {
     async fn take_steps(&self) {
         let mut retry = Retry::default();
         loop {
+            if let Some(instance) = self.entry(|entry| Some(entry.running.as_ref()?.instance.clone())) {
+                let Some(stop) = self.supervise(&instance).await else { return };
+                self.retire(&instance, stop).boxed().await;
+            }
             match self.next_step() {
                 Step::Claim => {
                     if let Some(grant) = self.claim().boxed().await {
-                        self.activate(grant).await;
+                        self.activate(grant).boxed().await;
                         retry = Retry::default();
                         continue;
                     }
@@ -111,20 +115,22 @@ impl Driver {
         let mut entries = self.host.entries();
         let place = self.host.place(&self.key);
         let entry = entries.get_mut(&self.key).expect(HAS_ENTRY);
-        // A caller that is dropped here looks for the host again.
-        entry.callers.retain(|caller| place == Place::Here && !caller.is_closed());
+        let misplaced = if place == Place::Here { Vec::new() } else { entry.calls.take_all() };
         entry.turn.take_if(|_| place == Place::Here);
-        let step = entry.slot.next(&place, !entry.callers.is_empty());
+        let step = entry.slot.next(&place, entry.calls.has_calls());
         if step == Step::Done {
             entries.remove(&self.key);
+        }
+        drop(entries);
+        for call in misplaced {
+            call.answer.redirect();
         }
         step
     }
 
     /// Asks all other participants for permission to start, and takes over the state that one of them has.
     async fn claim(&self) -> Option<Grant> {
-        let claims =
-            if self.entry(|entry| entry.callers.is_empty()) { &self.host.claims } else { &self.host.urgent_claims };
+        let claims = if self.calls().has_calls() { &self.host.urgent_claims } else { &self.host.claims };
         let permit = claims.acquire().await;
         let group = self.host.group();
         let is_blind = self.shared().lifecycle.awaits_gossip(&group.view) || self.host.may_be_skipped(&group);
@@ -149,7 +155,7 @@ impl Driver {
                  it changes version when it is idle, or when no node has that version",
                 self.key
             );
-            self.entry(|entry| entry.answer_callers(&Err(reason)));
+            self.fail_calls(&reason);
         }
         let now = self.shared().context.world.unix_ms();
         let random = self.shared().context.rng().random();
@@ -174,9 +180,9 @@ impl Driver {
         let Some(Handoff { memory: Some(kept), .. }) = &mut grant.predecessor else { return };
         for other in grant.rivals.drain(..).filter(|rival| !rival.is_blank).filter_map(|rival| rival.memory) {
             let merged = isolated(async {
-                let newer = self.host.behavior.decode_state(kept)?;
-                let older = self.host.behavior.decode_state(&other)?;
-                let merged = self.host.behavior.merge(newer.state, older.state).ok_or(SUPERSEDED)?;
+                let newer = (self.host.behavior.memory.decode)(kept)?;
+                let older = (self.host.behavior.memory.decode)(&other)?;
+                let merged = (self.host.behavior.merge)(newer.state, older.state).ok_or(SUPERSEDED)?;
                 self.report_dropped(newer.dropped_field.or(older.dropped_field));
                 Ok(self.encode_state(merged)?)
             });
@@ -214,10 +220,10 @@ impl Driver {
         }
     }
 
-    /// Runs an instance until it has stopped.
+    /// Starts an instance, and opens the mailbox for it.
     async fn activate(&self, grant: Grant) {
-        let limit = if grant.predecessor.is_some() { usize::MAX } else { self.host.policy.instances_max };
-        let Some(_counted) = self.host.instances.add_below(limit) else { return self.refuse_new(grant) };
+        let limit = if grant.predecessor.is_some() { usize::MAX } else { self.host.behavior.instances_max };
+        let Some(counted) = self.host.instances.add_below(limit) else { return self.refuse_new(grant) };
         let overdue = async {
             self.must_stop().await;
             running_time::sleep(self.host.home.handoff_timeout).await;
@@ -228,61 +234,65 @@ impl Driver {
             () = overdue => Err("pre_start exceeded the handoff timeout".to_owned()),
         };
         self.host.meter.record_start(&self.key, started.as_ref().err().map(String::as_str));
-        let superseded = match started {
-            Ok(((instance, ended), blank)) => {
-                let fence = grant.fence;
-                drop(grant);
-                let handoff = self.supervise(&instance, ended, fence).await;
-                let handoff =
-                    handoff.map(|handoff| Handoff { is_blank: blank.is_some() && handoff.memory == blank, ..handoff });
-                self.entry(|entry| entry.slot.stopped(handoff))
+        match started {
+            Ok((instance, blank)) => {
+                let blank = blank.map(Box::new);
+                let running = Running {
+                    instance: instance.clone(),
+                    fence: grant.fence,
+                    blank,
+                    is_moving: false,
+                    _counted: counted,
+                };
+                let shift = self.entry(|entry| {
+                    entry.running = Some(running);
+                    entry.calls.open(now())
+                });
+                if let Some(shift) = shift {
+                    instance.work(&self.host, shift);
+                }
             }
             Err(error) => {
                 error!(actor = self.name(), key = %self.key, error, "an actor did not start");
-                self.entry(|entry| {
-                    entry.answer_callers(&Err(format!("the actor did not start: {error}")));
-                    entry.slot.start_failed(grant)
-                })
+                self.fail_calls(&format!("the actor did not start: {error}"));
+                let superseded = self.entry(|entry| entry.slot.start_failed(grant));
+                self.host.discard(&self.key, superseded, SUPERSEDED);
             }
-        };
-        self.host.discard(&self.key, superseded, SUPERSEDED);
+        }
     }
 
     /// Turns away the callers of a new actor, because the node has reached the limit of its type.
     fn refuse_new(&self, grant: Grant) {
-        let limit = self.host.policy.instances_max;
+        let limit = self.host.behavior.instances_max;
         let error =
             format!("{TOO_MANY_INSTANCES}; the limit is {limit}. Add nodes, lower IDLE, or raise INSTANCES_MAX");
         if let Some(times) = self.host.limit_warning.admit(self.shared().context.uptime()) {
             warn!(actor = self.name(), key = %self.key, error, times, "an actor did not start");
         }
         self.host.meter.record_start(&self.key, Some(&error));
-        self.entry(|entry| {
-            entry.answer_callers(&Err(error));
-            entry.slot.start_failed(grant)
-        });
+        self.fail_calls(&error);
+        self.entry(|entry| entry.slot.start_failed(grant));
     }
 
     /// Starts the instance. For a blank instance, it also returns the state with which that counts as unchanged.
-    async fn start_with_baseline(&self, grant: &Grant) -> Result<(Started, Option<Bytes>), BoxError> {
+    async fn start_with_baseline(&self, grant: &Grant) -> Result<(Instance, Option<Bytes>), BoxError> {
         let mut blank =
             grant.predecessor.as_ref().filter(|state| state.is_blank).and_then(|state| state.memory.clone());
         if grant.is_stand_in {
             // An actor shows its state only in its last message, so this takes an instance of its own.
-            let (probe, ended) = self.start(&Grant { fence: grant.fence - 1, ..grant.clone() }).await?;
+            let probe = self.start(&Grant { fence: grant.fence - 1, ..grant.clone() }).await?;
             let mut memory = None;
-            probe.close();
-            self.stop(&probe, ended, Stop::Probe, &mut memory).await;
-            blank = memory.and_then(|memory| self.host.behavior.encode_state(memory).ok()).map(|best| best.bytes);
+            self.stop(&probe, Stop::Probe, &mut memory).await;
+            blank = memory.and_then(|memory| (self.host.behavior.memory.encode)(memory).ok()).map(|best| best.bytes);
         }
         Ok((self.start(grant).await?, blank))
     }
 
-    async fn start(&self, grant: &Grant) -> Result<Started, BoxError> {
+    async fn start(&self, grant: &Grant) -> Result<Instance, BoxError> {
         let mut memory = None;
         let mut dropped_field = None;
         if let Some(Handoff { memory: Some(bytes), version, is_blank, .. }) = &grant.predecessor {
-            match self.host.behavior.decode_state(bytes) {
+            match (self.host.behavior.memory.decode)(bytes) {
                 Ok(decoded) => {
                     memory = Some((decoded.state, *version));
                     dropped_field = decoded.dropped_field.filter(|_| !is_blank);
@@ -298,7 +308,7 @@ impl Driver {
         let activation =
             Activation::new(self.key.clone(), grant.fence, memory, client, self.host.home.resources.clone());
         let activity = self.entry(|entry| entry.activity.clone());
-        let started = Instance::start(&self.host.home, self.host.behavior.clone(), activation, activity).await?;
+        let started = Instance::start(&self.host, activation, self.calls(), activity).await?;
         self.report_dropped(dropped_field);
         Ok(started)
     }
@@ -312,34 +322,76 @@ impl Driver {
 
     /// Encodes a state for its move, and reports a part that this changes.
     fn encode_state(&self, state: Payload) -> Result<Bytes, String> {
-        let best = self.host.behavior.encode_state(state).map_err(|error| format!("it cannot be encoded: {error}"))?;
+        let best =
+            (self.host.behavior.memory.encode)(state).map_err(|error| format!("it cannot be encoded: {error}"))?;
         if let Some(change) = best.change {
             self.host.report_loss(&self.key, &format!("it has moved, but {change}"));
         }
         Ok(best.bytes)
     }
 
-    /// Admits callers until the instance ends or has to. Returns what it leaves to a successor.
-    async fn supervise(&self, instance: &Arc<Instance>, mut ended: JoinHandle<()>, fence: u64) -> Option<Handoff> {
-        self.entry(|entry| {
-            entry.instance = Some(instance.clone());
-            entry.answer_callers(&Ok(Some(instance.clone())));
-        });
-        let stop = tokio::select! {
-            biased;
-            _ = &mut ended => None,
-            () = self.must_stop() => Some(Stop::Move),
-            () = instance.idle() => Some(Stop::Idle),
-        };
+    /// Returns why the instance has to stop, or `None` if it needs no driver for now.
+    async fn supervise(&self, instance: &Instance) -> Option<Stop> {
+        loop {
+            match self.entry(|entry| self.review(entry, instance)) {
+                Review::Stop(stop) => return Some(stop),
+                Review::Rest => return None,
+                Review::Watch => {}
+            }
+            tokio::select! {
+                biased;
+                () = instance.ended() => return Some(Stop::Ended),
+                () = self.changed.notified() => {}
+            }
+        }
+    }
+
+    fn review(&self, entry: &mut Entry, instance: &Instance) -> Review {
+        if !instance.runs_by_itself() && instance.failure().is_some() {
+            return Review::Stop(Stop::Ended);
+        }
+        if self.is_due(entry) {
+            return Review::Stop(Stop::Move);
+        }
+        if !instance.has_deferred_replies() && entry.calls.close_if_idle(now(), self.host.behavior.idle_timeout) {
+            return Review::Stop(Stop::Idle);
+        }
+        if instance.runs_by_itself() || self.shared().context.services.departing.is_cancelled() {
+            return Review::Watch;
+        }
+        entry.driver = None;
+        Review::Rest
+    }
+
+    /// Stops the instance, and parks what it leaves to a successor.
+    async fn retire(&self, instance: &Instance, stop: Stop) {
         debug!(actor = self.name(), key = %self.key, ?stop, "an actor stops");
-        instance.close();
+        self.calls().close();
+        match stop {
+            Stop::Move => self.turn_calls_away(),
+            Stop::Ended => instance.turn_away(&self.calls()),
+            Stop::Idle | Stop::Probe => {}
+        }
         let mut memory = None;
-        let is_clean = match stop {
-            Some(stop) => self.stop(instance, ended, stop, &mut memory).boxed().await,
-            None => true,
-        };
-        self.entry(|entry| entry.instance = None);
-        self.count_stop(stop, instance.dropped());
+        let is_clean = self.stop(instance, stop, &mut memory).await;
+        let Running { fence, blank, .. } = self.entry(|entry| entry.running.take()).expect(HAS_INSTANCE);
+        self.count_stop(stop, instance.dropped_messages());
+        let handoff = self.report_end(instance, stop, is_clean, memory).await.map(|memory| {
+            let is_blank = blank.is_some() && memory.as_ref() == blank.as_deref();
+            Handoff { fence, version: self.host.protocol.version(), memory, is_blank }
+        });
+        let superseded = self.entry(|entry| entry.slot.stopped(handoff));
+        self.host.discard(&self.key, superseded, SUPERSEDED);
+    }
+
+    /// Reports the failure and the loss of a stopped instance. If it moves, this returns its encoded state, which it may lack.
+    async fn report_end(
+        &self,
+        instance: &Instance,
+        stop: Stop,
+        is_clean: bool,
+        memory: Option<Payload>,
+    ) -> Option<Option<Bytes>> {
         let failure = instance.failure();
         if let Some(error) = &failure {
             let step = world::Step::ActorFailure { actor: self.name(), error };
@@ -352,17 +404,16 @@ impl Driver {
             (Some(memory), _) => self.encode_state(memory),
             (None, Some(error)) => Err(format!("the actor failed: {error}")),
             (None, None) if !is_clean => Err("the actor exceeded the handoff timeout".to_owned()),
-            (None, None) if stop == Some(Stop::Move) => Err("the actor did not reply to hand_over".to_owned()),
+            (None, None) if stop == Stop::Move => Err("the actor did not reply to hand_over".to_owned()),
             (None, None) => return None,
         };
         let memory = memory.inspect_err(|reason| self.host.report_loss(&self.key, reason)).ok();
-        let version = self.host.protocol.version();
-        (stop == Some(Stop::Move)).then_some(Handoff { fence, version, memory, is_blank: false })
+        (stop == Stop::Move).then_some(memory)
     }
 
-    fn count_stop(&self, stop: Option<Stop>, dropped: u64) {
+    fn count_stop(&self, stop: Stop, dropped: u64) {
         let services = &self.shared().context.services;
-        if stop == Some(Stop::Idle) && self.host.has_state {
+        if stop == Stop::Idle && self.host.behavior.has_state {
             services.actor_idle_stops.fetch_add(1, Relaxed);
         }
         if dropped > 0 {
@@ -372,32 +423,37 @@ impl Driver {
     }
 
     /// Stops a closed instance, and collects its state for a move. Returns false if it had to be killed.
-    async fn stop(
-        &self,
-        instance: &Instance,
-        mut ended: JoinHandle<()>,
-        stop: Stop,
-        memory: &mut Option<Payload>,
-    ) -> bool {
-        let graceful = async {
-            if stop != Stop::Probe {
-                instance.come_to_rest(self.host.home.handoff_timeout / 6).await;
-            }
-            if stop != Stop::Idle {
-                *memory = instance.state().await;
-            }
-            instance.drop_messages().await;
-            instance.actor().stop(None);
-            let _ = (&mut ended).await;
-        };
+    async fn stop(&self, instance: &Instance, stop: Stop, memory: &mut Option<Payload>) -> bool {
         let limit = self.host.home.handoff_timeout;
-        let is_clean = running_time::timeout(limit, graceful).await.is_some();
+        let is_clean = running_time::timeout(limit, instance.stop(&self.host, stop, memory)).await.is_some();
         if !is_clean {
             warn!(actor = self.name(), key = %self.key, ?limit, "killing an actor that exceeded the handoff timeout");
-            instance.actor().kill();
-            let _ = ended.await;
+            instance.kill().await;
         }
         is_clean
+    }
+
+    /// Redirects the waiting calls, and further ones for as long as the instance remains.
+    fn turn_calls_away(&self) {
+        self.entry(|entry| {
+            entry.calls.close();
+            if let Some(running) = &mut entry.running {
+                running.is_moving = true;
+            }
+        });
+        for call in self.calls().take_all() {
+            call.answer.redirect();
+        }
+    }
+
+    fn fail_calls(&self, error: &str) {
+        for call in self.calls().take_all() {
+            call.answer.fail(error);
+        }
+    }
+
+    fn calls(&self) -> Calls {
+        self.entry(|entry| entry.calls.clone())
     }
 
     /// Completes when the instance has to make way for another one.

@@ -29,16 +29,16 @@ impl Client {
         KeyActorHandle { client: self.clone(), key: key.clone(), actor: PhantomData }
     }
 
-    pub(crate) async fn ask_actor<A: KeyActor>(&self, key: &Key, request: A::Request) -> Result<A::Reply, Unanswered> {
-        let route = Route {
-            protocol: Protocol::of::<A>(),
-            client: self,
-            key,
-            idempotency_key: None,
-            reader: None,
-            classify: |_| ReplyKind::Final,
-        };
-        route.ask(Payload::new(request)).await.map(Payload::downcast).inspect_err(|it| self.note_unanswered(it))
+    /// Calls an actor in memory.
+    pub(crate) async fn ask_actor(
+        &self,
+        protocol: &'static Protocol,
+        key: &Key,
+        request: Payload,
+    ) -> Result<Payload, Unanswered> {
+        let route =
+            Route { protocol, client: self, key, idempotency_key: None, reader: None, classify: |_| ReplyKind::Final };
+        route.ask(request).await.inspect_err(|it| self.note_unanswered(it))
     }
 
     fn note_unanswered(&self, unanswered: &Unanswered) {
@@ -61,7 +61,8 @@ impl<A: KeyActor> KeyActorHandle<A> {
     /// See [`MessageError`]. [`MessageError::Handler`] has the error of an actor that failed or did not start.
     /// [`MessageError::may_have_run`] says whether it is safe to send the request again.
     pub async fn ask(&self, request: A::Request) -> Result<A::Reply, MessageError> {
-        self.client.ask_actor::<A>(&self.key, request).await.map_err(Unanswered::into_error)
+        let reply = self.client.ask_actor(Protocol::of::<A>(), &self.key, Payload::new(request)).await;
+        reply.map(Payload::downcast).map_err(Unanswered::into_error)
     }
 
     /// Returns the actor's key.

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -16,9 +17,9 @@ use tracing::warn;
 
 use super::{
     behavior::Behavior,
-    instance::Instance,
+    instance::{Calls, CountedInstance, Instance, InstanceCount, now},
     intake::Intake,
-    policy::{InstanceCount, Policy},
+    mailbox::Mailbox,
     protocol::Protocol,
 };
 use crate::{
@@ -41,23 +42,18 @@ pub(super) const SUPERSEDED: &str = "another instance with a higher fence has re
 /// The most claims in progress, and the most offers. It bounds their streams, and the state in transit.
 const CONCURRENT_MOVES: usize = 32;
 
-/// Returns the driver of a new entry.
+/// Returns the driver of an entry.
 type Drive = fn(Arc<Host>, Key, Arc<Notify>) -> BoxFuture<'static, ()>;
-/// The instance for a caller, `None` if it belongs elsewhere, or why it did not start.
-pub(super) type Located = Result<Option<Arc<Instance>>, String>;
 
 /// An actor type on a running node.
 pub(super) struct Host {
     pub(super) home: Home,
     pub(super) protocol: &'static Protocol,
-    pub(super) behavior: Arc<dyn Behavior>,
-    pub(super) policy: Policy,
+    pub(super) behavior: Behavior,
     pub(super) instances: InstanceCount,
     pub(super) limit_warning: LogThrottle,
-    pub(super) intake: Arc<Intake>,
+    pub(super) intake: Intake,
     pub(super) meter: Arc<Meter>,
-    /// Whether the actors hand over any state.
-    pub(super) has_state: bool,
     pub(super) claims: Semaphore,
     /// For claims that callers wait for, so that they pass those of a large move.
     pub(super) urgent_claims: Semaphore,
@@ -72,63 +68,53 @@ pub(super) struct Host {
     pub(super) offers: Semaphore,
     drive: Drive,
     group: CurrentGroup,
-    entries: Mutex<BTreeMap<Key, Entry>>,
+    entries: Mutex<BTreeMap<Key, Box<Entry>>>,
 }
 
-/// A key with an instance, parked state or waiting callers. Each entry has a driver task, which removes it.
+/// A key with an instance, parked state or waiting calls. Only its driver removes it.
 pub(super) struct Entry {
     pub(super) slot: Slot,
-    pub(super) instance: Option<Arc<Instance>>,
+    pub(super) running: Option<Running>,
+    pub(super) calls: Calls,
     pub(super) activity: Arc<Activity>,
-    /// The callers that wait for an instance to start.
-    pub(super) callers: Vec<oneshot::Sender<Located>>,
-    /// Wakes the driver.
-    pub(super) changed: Arc<Notify>,
+    /// Wakes the driver. An instance that only waits for calls has none.
+    pub(super) driver: Option<Arc<Notify>>,
     /// Set when it is this key's turn to move. The mover waits until it is dropped.
     pub(super) turn: Option<oneshot::Sender<()>>,
 }
 
-impl Entry {
-    /// Has the instance stop now, if it belongs elsewhere. Returns `None` if it was told so before.
-    pub(super) fn hurry(&mut self) -> Option<oneshot::Receiver<()>> {
-        if self.turn.is_some() {
-            return None;
-        }
-        let (turn, ended) = oneshot::channel();
-        self.turn = Some(turn);
-        self.changed.notify_one();
-        Some(ended)
-    }
-
-    pub(super) fn answer_callers(&mut self, located: &Located) {
-        for caller in self.callers.drain(..) {
-            let _ = caller.send(located.clone());
-        }
-    }
+/// An instance, from its start until it has stopped.
+pub(super) struct Running {
+    pub(super) instance: Instance,
+    pub(super) fence: u64,
+    /// If it has started blank, the state with which it counts as unchanged.
+    pub(super) blank: Option<Box<Bytes>>,
+    /// Whether it is stopping for a move, so that calls have to follow it.
+    pub(super) is_moving: bool,
+    pub(super) _counted: CountedInstance,
 }
 
 impl Host {
-    pub(super) fn new(home: Home, behavior: Arc<dyn Behavior>, policy: Policy, drive: Drive) -> Self {
+    pub(super) fn new(home: Home, behavior: Behavior, drive: Drive) -> Self {
         let config = &home.shared.context.config;
         // A claim is repeated within the time to settle.
         let grace = home.grace_period.min((config.request_timeout / 2).saturating_sub(config.profile.settle()));
-        let protocol = behavior.protocol();
+        let protocol = behavior.protocol;
         let group = CurrentGroup::new(&home.shared, protocol.service_id());
+        let meter = Meter::new(home.shared.clone());
         Self {
             silences: Silences::new(protocol.service_id().name, grace, group.load(&home.shared)).into(),
             running_time: RunningTime::new(home.shared.context.uptime(), &config.profile).into(),
             group,
-            intake: Intake::new(home.shared.clone(), protocol.name()),
-            meter: Meter::new(home.shared.clone()),
+            intake: Intake { shared: home.shared.clone(), actor: protocol.name(), meter: meter.clone() },
+            meter,
             urgent_claims: Semaphore::new(CONCURRENT_MOVES),
             claimed: AtomicU64::new(0),
             handed_off: Notify::new(),
             overdue: CancellationToken::new(),
             home,
             protocol,
-            has_state: behavior.hand_over().is_some(),
             behavior,
-            policy,
             instances: InstanceCount::default(),
             limit_warning: LogThrottle::default(),
             drive,
@@ -195,12 +181,12 @@ impl Host {
 
     /// Returns this node's vote on a key that it does not have.
     pub(super) fn vacancy(&self, key: &Key) -> Vote {
-        if self.has_state { self.silences().vote(key) } else { Vote::Vacant }
+        if self.behavior.has_state { self.silences().vote(key) } else { Vote::Vacant }
     }
 
     /// Logs and counts that the state of `key` is lost, if this actor type hands over any.
     pub(super) fn report_loss(&self, key: &Key, reason: &str) {
-        if self.has_state {
+        if self.behavior.has_state {
             warn!(actor = self.protocol.name(), %key, reason, "an actor's state is lost");
             self.meter.record_loss(key, reason);
         }
@@ -234,30 +220,52 @@ impl Host {
         let service = self.protocol.service_id().name;
         let unchanged_for = self.home.shared.context.uptime().saturating_sub(group.view.since());
         let mut dead = group.view.members().filter(|member| member.state == MemberState::Dead);
-        self.has_state
+        self.behavior.has_state
             && unchanged_for < self.home.grace_period
             && dead.any(|member| member.services().any(|(name, _)| name == service))
     }
 
-    /// Changes the entry of `key`. A new entry gets a driver.
-    pub(super) fn with_entry<T>(self: &Arc<Self>, key: &Key, change: impl FnOnce(&mut Entry) -> T) -> T {
-        change(self.entries().entry(key.clone()).or_insert_with(|| {
-            let shared = &self.home.shared;
-            let changed = Arc::<Notify>::default();
-            let driver = (self.drive)(self.clone(), key.clone(), changed.clone());
-            shared.context.spawn(shared.context.services.holders.track_future(driver));
-            Entry {
-                slot: Slot::default(),
-                instance: None,
-                activity: Arc::default(),
-                callers: Vec::new(),
-                changed,
-                turn: None,
-            }
-        }))
+    /// Changes the entry of `key`. `change` has to wake the driver of a new one.
+    pub(super) fn with_entry<T>(&self, key: &Key, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut entries = self.entries();
+        if let Some(entry) = entries.get_mut(key) {
+            return change(entry);
+        }
+        let calls = Arc::new(Mailbox::new(now()));
+        let entry =
+            Entry { slot: Slot::default(), running: None, calls, activity: Arc::default(), driver: None, turn: None };
+        change(entries.entry(key.clone()).or_insert(Box::new(entry)))
     }
 
-    pub(super) fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
+    /// Has the driver of `key` look at its entry, and starts one if it has none.
+    pub(super) fn wake_driver(self: &Arc<Self>, key: &Key, entry: &mut Entry) {
+        if let Some(driver) = &entry.driver {
+            return driver.notify_one();
+        }
+        let context = &self.home.shared.context;
+        let driver = (self.drive)(self.clone(), key.clone(), entry.driver.insert(Arc::default()).clone());
+        context.spawn(context.services.holders.track_future(driver));
+    }
+
+    /// Like [`Host::wake_driver`], if `key` has an entry.
+    pub(super) fn wake(self: &Arc<Self>, key: &Key) {
+        if let Some(entry) = self.entries().get_mut(key) {
+            self.wake_driver(key, entry);
+        }
+    }
+
+    /// Has the instance stop now, if it belongs elsewhere. Returns `None` if it was told so before.
+    pub(super) fn hurry(self: &Arc<Self>, key: &Key, entry: &mut Entry) -> Option<oneshot::Receiver<()>> {
+        if entry.turn.is_some() {
+            return None;
+        }
+        let (turn, ended) = oneshot::channel();
+        entry.turn = Some(turn);
+        self.wake_driver(key, entry);
+        Some(ended)
+    }
+
+    pub(super) fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Box<Entry>>> {
         self.entries.lock().expect("no panic under this lock")
     }
 }

@@ -1,132 +1,178 @@
-//! What the hosts of both kinds of actors do with a call: limit their number and size, let it be withdrawn while it waits, and report its progress.
+//! What the hosts of both kinds of actors do with a call: limit their number and size, count it, and answer it exactly once.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 
-use futures::{
-    FutureExt, StreamExt,
-    future::BoxFuture,
-    stream::{self, BoxStream},
-};
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::messages::{CallId, Outcome, TOO_MANY_CALLS, Terms};
-use crate::{key::Key, provider::BoxError, runtime::Shared, world::Step};
+use super::messages::{Outcome, TOO_MANY_CALLS, Terms};
+use crate::{
+    app::common::meter::{Activity, Meter, MeteredCall},
+    key::Key,
+    provider::{Responder, failure_line, reply_line},
+    runtime::{Shared, context::CallPermit},
+    world::Step,
+};
 
-/// A reply that takes longer is preceded by [`Outcome::Delivered`].
+/// A reply that follows its handler within this time needs no [`Outcome::Deferred`].
 const QUICK_REPLY: Duration = Duration::from_millis(5);
 
-pub(crate) type Outcomes = BoxStream<'static, Result<Outcome, BoxError>>;
-
-/// The calls to one actor type on one node.
+/// Admits the calls to one actor type on one node.
 pub(crate) struct Intake {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) actor: &'static str,
+    pub(crate) meter: Arc<Meter>,
+}
+
+/// A call from its arrival until its reply. Once its caller has left, it holds nothing, and all its methods do nothing.
+pub(crate) struct Answer(Arc<Mutex<Option<OpenCall>>>);
+
+/// Reaches a call without keeping it open.
+pub(crate) struct WeakAnswer(Weak<Mutex<Option<OpenCall>>>);
+
+struct OpenCall {
+    responder: Responder,
+    metered: MeteredCall,
     actor: &'static str,
-    /// Dropping a sender withdraws its call.
-    waiting: Mutex<BTreeMap<(Key, CallId), oneshot::Sender<()>>>,
+    /// Whether the caller is an actor or a loader, whose wait may be part of a cycle.
+    is_watched: bool,
+    /// Dropping it ends [`Answer::until_left`].
+    presence: Option<oneshot::Sender<()>>,
+    _permit: CallPermit,
 }
-
-/// The end of a call's wait for its actor.
-pub(crate) enum Admission {
-    /// The actor has got the request. `handled` completes when its handler has returned.
-    Taken {
-        handled: BoxFuture<'static, ()>,
-        outcome: BoxFuture<'static, Result<Outcome, BoxError>>,
-    },
-    Refused(Result<Outcome, BoxError>),
-}
-
-/// Ends the time in which a call can be withdrawn.
-struct Waiting<'a>(&'a Intake, (Key, CallId));
 
 impl Intake {
-    pub(crate) fn new(shared: Arc<Shared>, actor: &'static str) -> Arc<Self> {
-        Arc::new(Self { shared, actor, waiting: Mutex::default() })
-    }
-
-    /// Answers a call. `admission` must hand the request to the actor in its last step, so that dropping it withdraws the call.
-    pub(crate) fn answer(
-        self: Arc<Self>,
-        key: Key,
-        terms: Terms,
-        request_bytes: usize,
-        admission: BoxFuture<'static, Admission>,
-    ) -> Outcomes {
-        let outcomes = async move {
-            let permit = match self.shared.context.services.hosted_calls.admit(self.actor, &key, request_bytes) {
-                Ok(permit) => permit,
-                Err(limit) => return only(Err(format!("{TOO_MANY_CALLS}; the limit is {limit}").into())),
-            };
-            let admission = tokio::select! {
-                biased;
-                admission = admission => admission,
-                () = self.withdrawn(key, terms.id) => return only(Ok(Outcome::Withdrawn)),
-            };
-            let (handled, outcome) = match admission {
-                Admission::Taken { handled, outcome } => (handled, outcome),
-                Admission::Refused(outcome) => return only(outcome),
-            };
-            let outcome = async move {
-                let _permit = permit;
-                self.before_reply(outcome.await).await
-            };
-            if terms.confirms { with_progress(handled, outcome.boxed()).await } else { only(outcome.await) }
-        };
-        outcomes.flatten_stream().boxed()
-    }
-
-    /// Ends a call that still waits. It has no effect on one that has started, or has not arrived yet.
-    pub(crate) fn withdraw(&self, key: Key, id: CallId) {
-        self.waiting().remove(&(key, id));
-    }
-
-    async fn withdrawn(&self, key: Key, id: CallId) {
-        let (sender, withdrawn) = oneshot::channel();
-        let waiting = Waiting(self, (key, id));
-        self.waiting().insert(waiting.1.clone(), sender);
-        let _ = withdrawn.await;
-    }
-
-    async fn before_reply(&self, outcome: Result<Outcome, BoxError>) -> Result<Outcome, BoxError> {
-        if matches!(outcome, Ok(Outcome::Reply(_)))
-            && let Some(delay) = self.shared.context.world.before(Step::Reply(self.actor))
-        {
-            delay.await;
+    /// Takes a call, or answers that too many wait.
+    pub(crate) fn admit(&self, key: &Key, terms: Terms, request_bytes: usize, responder: Responder) -> Option<Answer> {
+        let metered = self.meter.begin_call(key.clone());
+        match self.shared.context.services.hosted_calls.admit(self.actor, key, request_bytes) {
+            Ok(permit) => {
+                let actor = self.actor;
+                let call =
+                    OpenCall { responder, metered, actor, is_watched: terms.confirms, presence: None, _permit: permit };
+                Some(Answer(Arc::new(Mutex::new(Some(call)))))
+            }
+            Err(limit) => {
+                responder.reply(failure_line(&format!("{TOO_MANY_CALLS}; the limit is {limit}")));
+                None
+            }
         }
-        outcome
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<(Key, CallId), oneshot::Sender<()>>> {
-        self.waiting.lock().expect("no panic under this lock")
     }
 }
 
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.waiting().remove(&self.1);
-    }
+/// Encodes an outcome that has no reply.
+pub(crate) fn notice(outcome: Outcome<()>) -> Bytes {
+    reply_line(Ok(outcome), None)
 }
 
-pub(crate) fn only(outcome: Result<Outcome, BoxError>) -> Outcomes {
-    stream::iter([outcome]).boxed()
-}
-
-async fn with_progress(
-    handled: BoxFuture<'static, ()>,
-    mut outcome: BoxFuture<'static, Result<Outcome, BoxError>>,
-) -> Outcomes {
-    if let Ok(outcome) = tokio::time::timeout(QUICK_REPLY, &mut outcome).await {
-        return only(outcome);
+impl Answer {
+    pub(crate) fn downgrade(&self) -> WeakAnswer {
+        WeakAnswer(Arc::downgrade(&self.0))
     }
-    let rest = async move {
-        tokio::select! {
-            biased;
-            outcome = &mut outcome => only(outcome),
-            () = handled => only(Ok(Outcome::Deferred)).chain(outcome.into_stream()).boxed(),
+
+    pub(crate) fn has_caller(&self) -> bool {
+        lock(&self.0).is_some()
+    }
+
+    /// Completes when the caller has left. Only one task may wait for that.
+    pub(crate) async fn until_left(&self) {
+        let (presence, left) = oneshot::channel();
+        match &mut *lock(&self.0) {
+            Some(call) => call.presence = Some(presence),
+            None => return,
         }
-    };
-    only(Ok(Outcome::Delivered)).chain(rest.flatten_stream()).boxed()
+        let _ = left.await;
+    }
+
+    /// Counts the call in the queue of `activity`, until it is [dequeued](Self::dequeue) or ends.
+    pub(crate) fn enqueue(&self, activity: &Arc<Activity>) {
+        if let Some(call) = &mut *lock(&self.0) {
+            call.metered.enqueue(activity);
+        }
+    }
+
+    pub(crate) fn dequeue(&self) {
+        if let Some(call) = &mut *lock(&self.0) {
+            call.metered.dequeue();
+        }
+    }
+
+    /// Sends an encoded [`Outcome::Reply`], and counts the call with the `error` that it carries.
+    pub(crate) fn reply(self, line: Bytes, error: Option<&str>) {
+        let Some(OpenCall { responder, metered, actor, .. }) = self.take() else { return };
+        let context = &metered.shared().context;
+        match context.world.before(Step::Reply(actor)) {
+            Some(delay) => {
+                context.spawn(async move {
+                    delay.await;
+                    responder.reply(line);
+                });
+                metered.end(error);
+            }
+            None => {
+                metered.end(error);
+                responder.reply(line);
+            }
+        }
+    }
+
+    pub(crate) fn fail(self, error: &str) {
+        let Some(OpenCall { responder, metered, .. }) = self.take() else { return };
+        metered.end(Some(error));
+        responder.reply(failure_line(error));
+    }
+
+    /// Sends a `line` after which the caller repeats the call, so this attempt does not count.
+    pub(crate) fn repeat(self, line: Bytes) {
+        let Some(OpenCall { responder, metered, .. }) = self.take() else { return };
+        metered.skip();
+        responder.reply(line);
+    }
+
+    /// Has the caller look for the actor's host again.
+    pub(crate) fn redirect(self) {
+        self.repeat(notice(Outcome::Elsewhere));
+    }
+
+    /// Confirms that the actor will never get the request.
+    pub(crate) fn withdraw(self) {
+        let Some(OpenCall { responder, metered, .. }) = self.take() else { return };
+        drop(metered);
+        responder.reply(notice(Outcome::Withdrawn));
+    }
+
+    fn take(&self) -> Option<OpenCall> {
+        lock(&self.0).take()
+    }
+}
+
+impl WeakAnswer {
+    /// Records that the caller has left.
+    pub(crate) fn abandon(&self) {
+        if let Some(call) = self.0.upgrade() {
+            drop(Answer(call).take());
+        }
+    }
+
+    /// Records that the handler has returned. If the reply takes longer, its caller learns that it no longer waits for the actor.
+    pub(crate) fn defer(self) {
+        if !self.0.upgrade().is_some_and(|call| lock(&call).as_ref().is_some_and(|call| call.is_watched)) {
+            return;
+        }
+        tokio::spawn(async move {
+            tokio::time::sleep(QUICK_REPLY).await;
+            if let Some(call) = self.0.upgrade()
+                && let Some(call) = &*lock(&call)
+            {
+                call.responder.send_interim(notice(Outcome::Deferred));
+            }
+        });
+    }
+}
+
+fn lock(call: &Mutex<Option<OpenCall>>) -> MutexGuard<'_, Option<OpenCall>> {
+    call.lock().expect("no panic under this lock")
 }

@@ -22,7 +22,7 @@ pub(super) const TOO_MANY_INSTANCES: &str = "this node runs too many actors of t
 /// The most keys in the reply to [`ListKeys`].
 pub(crate) const KEYS_LISTED: usize = 1_000;
 
-/// A JSON message under the actor type's own name.
+/// A message under the actor type's own name.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Order<R = Payload> {
     /// A request for the instance.
@@ -39,7 +39,7 @@ pub(crate) struct Terms {
     pub(crate) id: CallId,
     /// Only hosts of release 0.7.0 read it. See [`Terms::STRICT_VERSION`].
     pub(crate) version: u16,
-    /// Whether [`Outcome::Delivered`] precedes a reply that takes a while.
+    /// Whether the caller needs [`Outcome::Deferred`].
     pub(crate) confirms: bool,
 }
 
@@ -96,7 +96,7 @@ pub(crate) enum Outcome<R = Payload> {
     Reply(R),
     /// The instance is not here, and the request can be sent again.
     Elsewhere,
-    /// The request has left the queue. Another outcome follows.
+    /// Only hosts of release 0.7.0 send it, when the request has left the queue. Another outcome follows.
     Delivered,
     /// The handler has returned without a reply, so the caller no longer waits for the mailbox. Another outcome follows.
     Deferred,
@@ -111,6 +111,11 @@ impl<R> Order<R> {
             Self::Once(terms, key, request) => Order::Once(terms, key, convert(request)),
             Self::Read(terms, request) => Order::Read(terms, convert(request)),
         }
+    }
+
+    pub(crate) fn request(&self) -> &R {
+        let (Self::Call(_, request) | Self::Once(_, _, request) | Self::Read(_, request)) = self;
+        request
     }
 
     pub(crate) fn with_borrowed_request(&self) -> Order<&R> {

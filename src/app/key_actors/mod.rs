@@ -13,12 +13,11 @@
 //! | file | concern |
 //! | --- | --- |
 //! | `actor`, `handle` | the public trait and its handle |
-//! | `context`, `policy` | what actors that are written as methods need beside that |
+//! | `context` | what actors that are written as methods need beside that |
 //! | `protocol`, `behavior`, `payload` | hide the actor's types from callers and hosts |
-//! | `observed` | records what the application's actor does |
 //! | `messages` | the messages to an instance's host |
 //! | `route`, `attempt` | routes requests to an instance |
-//! | `intake` | limits, withdraws and answers the calls at a host |
+//! | `intake` | limits, counts and answers the calls at a host |
 //! | `id` | turns the id of an actor into its key |
 //! | `host` | the local keys of one actor type |
 //! | `registration` | registers an actor type, and handles its messages |
@@ -28,9 +27,13 @@
 //! | `witness` | passes on the silent hosts when this node stops |
 //! | `hosting` | the application's switch and counters |
 //! | `report` | what operators see |
-//! | `instance` | one running actor and the queue of its callers |
+//! | `mailbox` | the queue of one key's calls |
+//! | `instance` | one running actor of either sort |
+//! | `method_instance` | one that is written as methods, and has a task only while it has calls |
+//! | `ractor_instance`, `observed` | one that is a ractor actor, and the record of what that does |
+//! | `idleness` | finds the idle instances |
 //!
-//! **Requests wait outside an actor's mailbox**, so a move waits for only one of them.
+//! **Requests wait outside an instance**, so a move waits for only one of them.
 
 mod absence;
 mod actor;
@@ -42,14 +45,17 @@ mod handle;
 mod host;
 mod hosting;
 mod id;
+mod idleness;
 mod instance;
 mod intake;
+mod mailbox;
 mod messages;
+mod method_instance;
 mod mover;
 mod observed;
 mod payload;
-mod policy;
 mod protocol;
+mod ractor_instance;
 mod registration;
 mod report;
 mod route;
@@ -63,11 +69,11 @@ pub use self::{
 };
 pub(crate) use self::{
     attempt::{Unanswered, group},
+    behavior::{Behavior, EncodedReply, Engine, MemoryCodec, Methods},
     id::key_of,
-    intake::{Admission, Intake, Outcomes, only},
-    messages::{Claim, Describe, Description, KEYS_LISTED, ListKeys, Order, Outcome, Withdraw},
+    intake::{Answer, Intake, notice},
+    messages::{CallId, Claim, Describe, Description, KEYS_LISTED, ListKeys, Order, Outcome, Withdraw},
     payload::Payload,
-    policy::Policy,
     protocol::{Protocol, decode_order},
     registration::ActorType,
     route::{ReplyKind, Route, check_type},

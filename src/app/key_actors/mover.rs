@@ -33,12 +33,22 @@ impl Host {
     }
 
     /// Returns a channel that closes at the end of the move, unless the key stays or is moving already.
-    async fn begin_move(&self, key: Key) -> Option<oneshot::Receiver<()>> {
+    async fn begin_move(self: &Arc<Self>, key: Key) -> Option<oneshot::Receiver<()>> {
         tokio::task::coop::consume_budget().await;
         if self.place(&key) == Place::Here {
             return None;
         }
-        self.entries().get_mut(&key)?.hurry()
+        self.hurry(&key, self.entries().get_mut(&key)?)
+    }
+
+    /// Gives every entry a driver when this node departs. The node waits for those, and each reports its own loss.
+    pub(super) async fn wake_all_on_departure(self: Arc<Self>) {
+        self.home.shared.context.services.departing.cancelled().await;
+        let keys: Vec<Key> = self.entries().keys().cloned().collect();
+        for key in keys {
+            self.wake(&key);
+            tokio::task::coop::consume_budget().await;
+        }
     }
 
     /// Ends the handoffs of a departing node once they make no progress. One handoff timeout is for an instance to stop, and one for

@@ -15,7 +15,7 @@ use super::{
     payload::{Payload, PendingReply},
 };
 use crate::{
-    app::common::{deadlock::Task, isolated, meter::Activity, turns::Turn},
+    app::common::{deadlock::Task, isolated, meter::Activity},
     provider::BoxError,
     runtime::Shared,
 };
@@ -26,7 +26,7 @@ pub(super) struct Observed<A> {
 }
 
 /// The part of [`Observed`] that does not depend on the actor's type.
-pub(super) struct Recorder {
+pub(crate) struct Recorder {
     pub(super) ending: Arc<Mutex<Ending>>,
     pub(super) task: Arc<Task>,
     pub(super) progress: watch::Sender<Progress>,
@@ -45,8 +45,6 @@ pub(super) struct Progress {
     pub(super) is_pending: bool,
     /// The span of that request.
     pub(super) request_span: Option<Span>,
-    /// Its turn, until its handler has returned. The next call is chosen only then, so that its caller still waits.
-    pub(super) turn: Option<Turn<()>>,
     pub(super) is_closed: bool,
     pub(super) has_ended: bool,
     pub(super) failure: Option<String>,
@@ -55,7 +53,6 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        self.turn = None;
     }
 }
 
@@ -127,10 +124,7 @@ impl Recorder {
     }
 
     fn finish_message(&self) {
-        self.progress.send_modify(|progress| {
-            progress.finished += 1;
-            progress.turn.take_if(|_| !progress.is_pending);
-        });
+        self.progress.send_modify(|progress| progress.finished += 1);
     }
 
     fn close(&self) {

@@ -33,7 +33,7 @@ impl Payload {
 }
 
 /// The receiving end of a reply port.
-pub(super) trait PendingReply: Send {
+pub(crate) trait PendingReply: Send {
     /// Returns the reply, or `None` if the port was dropped.
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<Payload>>;
     fn has_arrived(&self) -> bool;

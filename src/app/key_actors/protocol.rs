@@ -12,7 +12,7 @@ use crate::{
     app::common::{deadlock::TaskId, spans},
     client::{MESSAGE_BYTES_MAX, MessageError},
     core::membership::ServiceId,
-    encoding::message,
+    encoding::{message, plain::Plain},
     key::Key,
     provider::MessageType,
 };
@@ -22,8 +22,13 @@ pub(crate) struct Protocol {
     pub(crate) orders: MessageType<Outcome>,
     /// The orders of a durable type all have version 1, so that calls reach any host during a deployment.
     pub(crate) is_durable: bool,
-    encode_order: fn(Order<&Payload>) -> Result<Bytes, String>,
+    encode_order: EncodeOrder,
+    plain_request: PlainRequest,
 }
+
+type EncodeOrder = fn(Order<&Payload>, Option<Plain>) -> Result<Vec<u8>, String>;
+/// Returns the proof that a request needs no trial decode, if there is one.
+type PlainRequest = fn(&Payload) -> Option<Plain>;
 
 /// The bounds on requests and replies.
 pub(crate) trait Carried: Serialize + DeserializeOwned + Send + 'static {}
@@ -33,14 +38,27 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Carried for T {}
 impl Protocol {
     pub(crate) fn of<A: KeyActor>() -> &'static Self {
         &const {
-            let orders = MessageType::new(A::NAME, A::VERSION, A::REPEATABLE, decode_outcome::<A::Reply>);
-            Self { orders, is_durable: false, encode_order: encode_order::<A::Request> }
+            Self::in_memory::<A::Request, A::Reply>(A::NAME, A::VERSION, A::REPEATABLE, |request| {
+                Plain::of(request.downcast_ref::<A::Request>())
+            })
         }
     }
 
-    pub(crate) const fn durable<Request: Carried, Reply: Carried>(name: &'static str) -> Self {
-        let orders = MessageType::new(name, 1, false, decode_outcome::<Reply>);
-        Self { orders, is_durable: true, encode_order: encode_order::<Request> }
+    pub(crate) const fn in_memory<Request: Carried, Reply: Carried>(
+        name: &'static str,
+        version: u16,
+        is_repeatable: bool,
+        plain_request: PlainRequest,
+    ) -> Self {
+        let orders = MessageType::new(name, version, is_repeatable, decode_outcome::<Reply>);
+        Self { orders, is_durable: false, encode_order: encode_order::<Request>, plain_request }
+    }
+
+    pub(crate) const fn durable<Request: Carried, Reply: Carried>(
+        name: &'static str,
+        plain_request: PlainRequest,
+    ) -> Self {
+        Self { is_durable: true, ..Self::in_memory::<Request, Reply>(name, 1, false, plain_request) }
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -69,13 +87,14 @@ impl Protocol {
     }
 
     pub(crate) fn encode(&self, order: Order<&Payload>) -> Result<Bytes, MessageError> {
-        (self.encode_order)(order).map_err(|error| MessageError::NotSent(format!("it {error}")))
+        let plain = (self.plain_request)(order.request());
+        (self.encode_order)(order, plain).map(Bytes::from).map_err(|error| MessageError::NotSent(format!("it {error}")))
     }
 }
 
-fn encode_order<R: Carried>(order: Order<&Payload>) -> Result<Bytes, String> {
+fn encode_order<R: Carried>(order: Order<&Payload>, plain: Option<Plain>) -> Result<Vec<u8>, String> {
     let order = order.map(Payload::downcast_ref::<R>);
-    message::encode_as::<Order<R>>(&order, MESSAGE_BYTES_MAX)
+    message::encode_as::<Order<R>>(&order, plain, MESSAGE_BYTES_MAX)
 }
 
 /// Fails if the request has a field that `R` would drop, so that no host runs a call without it.

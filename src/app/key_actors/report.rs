@@ -26,7 +26,7 @@ impl Reporter for Host {
                 let now = self.home.shared.context.uptime();
                 let mut last = None;
                 for (key, entry) in self.entries().range((after, Unbounded)).take(REPORT_SLICE_ACTORS) {
-                    report.instances += u64::from(entry.instance.is_some());
+                    report.instances += u64::from(entry.running.is_some());
                     report.add_load(key, entry.activity.load(now));
                     last = Some(key.clone());
                 }
@@ -44,16 +44,16 @@ impl Host {
         let now = self.home.shared.context.uptime();
         let describe = |entry: &Entry| Description {
             is_durable: false,
-            is_in_memory: entry.instance.is_some(),
+            is_in_memory: entry.running.is_some(),
             load: entry.activity.load(now),
         };
-        self.entries().get(&key).map(describe).unwrap_or_default()
+        self.entries().get(&key).map(|entry| describe(entry)).unwrap_or_default()
     }
 
     pub(super) async fn on_list_keys(self: Arc<Self>, _: Key, ListKeys { after }: ListKeys) -> Vec<Key> {
         let after = after.and_then(|text| Key::new(text).ok()).map_or(Unbounded, Excluded);
         let entries = self.entries();
-        let running = entries.range((after, Unbounded)).filter(|(_, entry)| entry.instance.is_some());
+        let running = entries.range((after, Unbounded)).filter(|(_, entry)| entry.running.is_some());
         running.take(KEYS_LISTED).map(|(key, _)| key.clone()).collect()
     }
 }

@@ -1,4 +1,7 @@
 //! Routes requests to the actor of a key.
+//!
+//! A call is a series of [steps](Step). An ordinary one ends with the reply to its first attempt, and has only a short timer until then.
+//! The deadline, the withdrawal and the search for cycles are built by [`Route::follow`], for a call that gets that far.
 
 use std::{
     pin::pin,
@@ -9,10 +12,16 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures::future::{BoxFuture, Either, select};
-use tokio::{sync::Notify, time::timeout};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Either, select},
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::{
     attempt::{self, Delivery, Sent, Unanswered},
@@ -28,8 +37,11 @@ use crate::{
         membership::{Capability, MemberState},
     },
     key::{Key, NodeName},
+    net::CallError,
+    provider::Replies,
     request::Undelivered,
     route_error::{Attempt, AttemptError, RouteError, retry_after},
+    runtime::context::CallPermit,
     util::trace,
 };
 
@@ -59,42 +71,82 @@ pub(crate) enum ReplyKind {
     Unknown(String),
 }
 
-/// What is known of a call when it times out.
+/// What is known of a call so far.
 #[derive(Default)]
 struct Progress {
     /// The last result of each node.
     attempts: Vec<Attempt>,
     may_have_acted: bool,
+    /// The same, before the running attempt.
+    acted_before: bool,
+    permit: Option<CallPermit>,
 }
 
-impl Route<'_> {
+/// What a call does next.
+enum Step<'a> {
+    Begin,
+    /// It waits for an attempt, which has replies once it has been sent.
+    Await(Delivery<'a>, Option<Replies<CallError>>),
+    Pause,
+    Done(Payload),
+}
+
+impl<'a> Route<'a> {
     /// Sends `request`. The future is boxed, so that it is compiled in this crate.
     pub(crate) fn ask(&self, request: Payload) -> BoxFuture<'_, Result<Payload, Unanswered>> {
-        Box::pin(trace::with_status(spans::ask(self.protocol.name(), self.key), self.ask_within_timeout(request)))
+        let span = spans::ask(self.protocol.name(), self.key);
+        let status = span.clone();
+        let asked = async move {
+            let mut progress = Progress::default();
+            let result = self.take_steps(request, &mut progress).await;
+            trace::set_status(&status, &result);
+            result
+                .map_err(|error| Unanswered { error: self.with_actor(error), may_have_acted: progress.may_have_acted })
+        };
+        Box::pin(asked.instrument(span))
     }
 
-    async fn ask_within_timeout(&self, request: Payload) -> Result<Payload, Unanswered> {
+    async fn take_steps(&self, request: Payload, progress: &mut Progress) -> Result<Payload, MessageError> {
+        let began = Instant::now();
+        let is_ready = self.client.shared().context.is_running()
+            && matches!(self.client.pass_barrier().now_or_never(), Some(Ok(())));
+        let mut step = if is_ready { self.begin(&request, progress)? } else { Step::Begin };
+        if let Step::Await(delivery, Some(replies)) = &mut step
+            && let Some(sent) = delivery.quick_outcome(replies).await
+        {
+            step = self.judge(delivery, sent, progress)?;
+        }
+        match step {
+            Step::Done(reply) => Ok(reply),
+            step => Box::pin(self.follow_within_timeout(began, step, request, progress)).await,
+        }
+    }
+
+    async fn follow_within_timeout(
+        &self,
+        began: Instant,
+        step: Step<'a>,
+        request: Payload,
+        progress: &mut Progress,
+    ) -> Result<Payload, MessageError> {
         let context = &self.client.shared().context;
         let limit = context.config.request_timeout;
         let margin = if self.protocol.is_durable { WITHDRAWAL_TIME.min(limit / 5) } else { Duration::ZERO };
-        let mut progress = Progress::default();
         let expiring = CancellationToken::new();
-        let asked = async {
-            let mut asked = Box::pin(self.ask_host(request, &mut progress, &expiring));
-            let result = timeout(limit - margin, &mut asked).await;
+        let followed = async {
+            let mut followed = pin!(self.follow(step, request, progress, &expiring));
+            let result = timeout((limit - margin).saturating_sub(began.elapsed()), &mut followed).await;
             if result.is_ok() || margin.is_zero() {
                 return result;
             }
             expiring.cancel();
-            timeout(margin, asked).await
+            timeout(margin, followed).await
         };
-        let error = match context.stop.run_until_cancelled(asked).await {
-            Some(Ok(Ok(reply))) => return Ok(reply),
-            Some(Ok(Err(error))) => error,
-            Some(Err(_)) => failed(self.key, progress.attempts),
-            None => RouteError::stopped(self.key, &context.name).into(),
-        };
-        Err(Unanswered { error: self.with_actor(error), may_have_acted: progress.may_have_acted })
+        match context.stop.run_until_cancelled(followed).await {
+            Some(Ok(result)) => result,
+            Some(Err(_)) => Err(failed(self.key, std::mem::take(&mut progress.attempts))),
+            None => Err(RouteError::stopped(self.key, &context.name).into()),
+        }
     }
 
     /// Makes `error` name the actor.
@@ -119,102 +171,122 @@ impl Route<'_> {
     }
 
     /// Follows the actor until it replies, or until the call is `expiring` and known not to have run.
-    async fn ask_host(
+    async fn follow(
         &self,
+        mut step: Step<'a>,
         request: Payload,
         progress: &mut Progress,
         expiring: &CancellationToken,
     ) -> Result<Payload, MessageError> {
-        let shared = self.client.shared();
         self.client.pass_barrier().await?;
-        let attempts = &mut progress.attempts;
-        let is_repeatable = self.protocol.is_repeatable() || self.idempotency_key.is_some();
         let mut retry = Retry::default();
-        let mut permit = None;
-        while !expiring.is_cancelled() {
-            let group = attempt::group(self.protocol, self.client);
-            if let Some(reason) = self.why_alone(&group) {
-                note(attempts, &shared.context.name, AttemptError::Refused(reason));
-                retry.pause(shared).await;
-                continue;
-            }
-            let Some(node) = group.hosts(self.key).next() else {
-                check_type(self.client, self.protocol, &group, self.key)?;
-                let has_other_store = group.participants.iter().any(|it| group.stores.differs(&it.node));
-                let cause = if has_other_store {
-                    ", because the running ones have another store than its last host"
-                } else {
-                    ""
-                };
-                let reason = format!("no node hosts {}{cause}", self.protocol.name());
-                note(attempts, &shared.context.name, AttemptError::Refused(reason));
-                retry.pause(shared).await;
-                continue;
+        loop {
+            step = match step {
+                Step::Begin if expiring.is_cancelled() => {
+                    return Err(failed(self.key, std::mem::take(&mut progress.attempts)));
+                }
+                Step::Begin => self.begin(&request, progress)?,
+                Step::Await(delivery, replies) => {
+                    note(&mut progress.attempts, &delivery.node, AttemptError::Timeout);
+                    match self.finish(&delivery, replies, expiring).await {
+                        Ok(sent) => self.judge(&delivery, sent, progress)?,
+                        Err(Unanswered { error, may_have_acted }) => {
+                            progress.may_have_acted = progress.acted_before || may_have_acted;
+                            return Err(error);
+                        }
+                    }
+                }
+                Step::Pause => {
+                    expiring.run_until_cancelled(retry.pause(self.client.shared())).await;
+                    Step::Begin
+                }
+                Step::Done(reply) => return Ok(reply),
             };
-            let delivery = Delivery {
-                protocol: self.protocol,
-                client: self.client,
-                group: &group,
-                node,
-                key: self.key,
-                is_repeatable,
-                deferred: Notify::new(),
-            };
-            let id = CallId(shared.context.next_call_id());
-            let encoded = self.protocol.encode(self.order(&delivery, id, &request))?;
-            if permit.is_none() {
-                let admitted = shared.context.services.own_calls.admit(self.protocol.name(), self.key, encoded.len());
-                let refusal = |limit| format!("too many calls of this node wait for actors; the limit is {limit}");
-                permit = Some(admitted.map_err(|limit| MessageError::NotSent(refusal(limit)))?);
+        }
+    }
+
+    /// Chooses a host, and sends the request if that needs no wait.
+    fn begin(&self, request: &Payload, progress: &mut Progress) -> Result<Step<'a>, MessageError> {
+        let context = &self.client.shared().context;
+        let called = attempt::called_type(self.protocol, self.client);
+        let node = match self.choose_host(&called.group)? {
+            Ok(node) => node.clone(),
+            Err(reason) => {
+                note(&mut progress.attempts, &context.name, AttemptError::Refused(reason));
+                return Ok(Step::Pause);
             }
-            note(attempts, node, AttemptError::Timeout);
-            let acted_before = std::mem::replace(&mut progress.may_have_acted, true);
-            let outcome = match self.attempt(&delivery, id, encoded, expiring).await {
-                Ok(outcome) => outcome,
-                Err(Unanswered { error, may_have_acted }) => {
-                    progress.may_have_acted = acted_before || may_have_acted;
+        };
+        let id = CallId(context.next_call_id());
+        let order = self.protocol.encode(self.order(&called.group, &node, id, request))?;
+        if progress.permit.is_none() {
+            let admitted = context.services.own_calls.admit(self.protocol.name(), self.key, order.len());
+            let refusal = |limit| format!("too many calls of this node wait for actors; the limit is {limit}");
+            progress.permit = Some(admitted.map_err(|limit| MessageError::NotSent(refusal(limit)))?);
+        }
+        progress.acted_before = std::mem::replace(&mut progress.may_have_acted, true);
+        let Self { protocol, client, key, .. } = *self;
+        let is_repeatable = protocol.is_repeatable() || self.idempotency_key.is_some();
+        let delivery =
+            Delivery { protocol, client, called, node, key, id, order, is_repeatable, deferred: Notify::new() };
+        // A call of an actor to itself has to fail before it is sent.
+        let replies = if deadlock::is_in_task_of(key) { None } else { delivery.start() };
+        Ok(Step::Await(delivery, replies))
+    }
+
+    /// Returns the actor's host, or why it has none for now.
+    fn choose_host<'g>(&self, group: &'g Group) -> Result<Result<&'g NodeName, String>, MessageError> {
+        if let Some(reason) = self.why_alone(group) {
+            return Ok(Err(reason));
+        }
+        if let Some(node) = group.hosts(self.key).next() {
+            return Ok(Ok(node));
+        }
+        check_type(self.client, self.protocol, group, self.key)?;
+        let has_other_store = group.participants.iter().any(|it| group.stores.differs(&it.node));
+        let cause =
+            if has_other_store { ", because the running ones have another store than its last host" } else { "" };
+        Ok(Err(format!("no node hosts {}{cause}", self.protocol.name())))
+    }
+
+    /// Decides whether the outcome of an attempt ends the call.
+    fn judge(&self, delivery: &Delivery<'_>, sent: Sent, progress: &mut Progress) -> Result<Step<'a>, MessageError> {
+        let moving = || AttemptError::Refused("the actor is moving".to_owned());
+        progress.may_have_acted = progress.acted_before || self.protocol.is_repeatable();
+        let error = match sent {
+            Ok(Ok(Outcome::Reply(reply))) => match (self.classify)(&reply) {
+                ReplyKind::Repeat => moving(),
+                ReplyKind::NotApplied(reason) if progress.acted_before => AttemptError::Refused(reason),
+                ReplyKind::Unknown(reason) if delivery.is_repeatable => {
+                    progress.may_have_acted = true;
+                    AttemptError::Refused(reason)
+                }
+                _ => return Ok(Step::Done(reply)),
+            },
+            Ok(Ok(Outcome::Withdrawn)) => AttemptError::Refused("the actor was busy until the timeout".to_owned()),
+            Ok(Ok(_)) => moving(),
+            Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) => {
+                AttemptError::Refused("it has restarted without this actor type".to_owned())
+            }
+            Ok(Err(Unanswered { error, may_have_acted })) => {
+                progress.may_have_acted |= may_have_acted;
+                // A host reports that it has stopped, or has too many calls.
+                let may_pass = matches!(error, MessageError::Handler { .. });
+                if self.idempotency_key.is_none() || !progress.may_have_acted || !may_pass {
                     return Err(error);
                 }
-            };
-            progress.may_have_acted = acted_before || self.protocol.is_repeatable();
-            match outcome {
-                Ok(Ok(Outcome::Reply(reply))) => match (self.classify)(&reply) {
-                    ReplyKind::Repeat => note(attempts, node, AttemptError::Refused("the actor is moving".to_owned())),
-                    ReplyKind::NotApplied(reason) if acted_before => {
-                        note(attempts, node, AttemptError::Refused(reason))
-                    }
-                    ReplyKind::Unknown(reason) if is_repeatable => {
-                        progress.may_have_acted = true;
-                        note(attempts, node, AttemptError::Refused(reason));
-                    }
-                    _ => return Ok(reply),
-                },
-                Ok(Ok(Outcome::Withdrawn)) => {
-                    note(attempts, node, AttemptError::Refused("the actor was busy until the timeout".to_owned()));
-                }
-                Ok(Ok(_)) => note(attempts, node, AttemptError::Refused("the actor is moving".to_owned())),
-                // The node has restarted without this actor type.
-                Ok(Err(Unanswered { error: MessageError::Unknown { .. }, .. })) => {}
-                Ok(Err(Unanswered { error, may_have_acted })) => {
-                    progress.may_have_acted |= may_have_acted;
-                    // A host reports that it has stopped, or has too many calls.
-                    let may_pass = matches!(error, MessageError::Handler { .. });
-                    if self.idempotency_key.is_none() || !progress.may_have_acted || !may_pass {
-                        return Err(error);
-                    }
-                    note(attempts, node, AttemptError::Refused(error.to_string()));
-                }
-                Err(Undelivered { error, may_have_acted }) => {
-                    note(attempts, node, error);
-                    progress.may_have_acted |= may_have_acted;
-                    if may_have_acted && !is_repeatable {
-                        return Err(failed(self.key, std::mem::take(attempts)));
-                    }
-                }
+                AttemptError::Refused(error.to_string())
             }
-            expiring.run_until_cancelled(retry.pause(shared)).await;
-        }
-        Err(failed(self.key, std::mem::take(attempts)))
+            Err(Undelivered { error, may_have_acted }) => {
+                progress.may_have_acted |= may_have_acted;
+                if may_have_acted && !delivery.is_repeatable {
+                    note(&mut progress.attempts, &delivery.node, error);
+                    return Err(failed(self.key, std::mem::take(&mut progress.attempts)));
+                }
+                error
+            }
+        };
+        note(&mut progress.attempts, &delivery.node, error);
+        Ok(Step::Pause)
     }
 
     /// Returns why this node must not start an actor in memory: its cluster may be running that. A store fences a durable one.
@@ -223,42 +295,41 @@ impl Route<'_> {
         is_only_host.then(|| self.client.shared().lifecycle.why_alone(&group.view))?
     }
 
-    fn order<'a>(&self, delivery: &Delivery<'_>, id: CallId, request: &'a Payload) -> Order<&'a Payload> {
+    fn order<'r>(&self, group: &Group, host: &NodeName, id: CallId, request: &'r Payload) -> Order<&'r Payload> {
         let terms = Terms { id, version: Terms::STRICT_VERSION, confirms: deadlock::is_in_task() };
-        let is_guarded = delivery.group.view.supports(delivery.node, Capability::GUARDS);
+        let is_guarded = self.reader.is_some() && group.view.supports(host, Capability::GUARDS);
         if let Some(reader) = self.reader.filter(|_| !is_guarded) {
             // Release 0.7.0 takes it as any other call.
             reader.begin_change();
         }
         match self.idempotency_key {
             Some(key) => Order::Once(terms, key.to_owned(), request),
-            None if is_guarded && self.reader.is_some() => Order::Read(terms, request),
+            None if is_guarded => Order::Read(terms, request),
             None => Order::Call(terms, request),
         }
     }
 
-    /// Sends an order once.
+    /// Waits for the outcome of an attempt, and sends its order if it has no `replies` yet.
     ///
     /// # Errors
     /// The call is part of a cycle. It has been withdrawn. One that had started keeps waiting, because another call of
     /// the cycle has not.
-    async fn attempt(
+    async fn finish(
         &self,
         delivery: &Delivery<'_>,
-        id: CallId,
-        order: Bytes,
+        replies: Option<Replies<CallError>>,
         expiring: &CancellationToken,
     ) -> Result<Sent, Unanswered> {
-        let is_sent = AtomicBool::new(false);
+        let is_sent = AtomicBool::new(replies.is_some());
         let send = async {
             is_sent.store(true, Relaxed);
             let withdrawal = async {
                 expiring.cancelled().await;
-                delivery.withdraw(id).await
+                delivery.withdraw().await
             };
             tokio::select! {
                 biased;
-                sent = delivery.send(order) => sent,
+                sent = delivery.finish(replies) => sent,
                 never = withdrawal => match never {},
             }
         };
@@ -266,7 +337,7 @@ impl Route<'_> {
         let found = &found;
         let on_cycle = |cycle: String| async move {
             let _ = found.set(cycle);
-            match delivery.withdraw(id).await {}
+            match delivery.withdraw().await {}
         };
         let target = || (delivery.node.clone(), self.protocol.task_id(self.key));
         let send = pin!(send);

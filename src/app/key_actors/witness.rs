@@ -71,6 +71,6 @@ impl Host {
         if let Some(testimony) = testimony {
             self.silences().inherit(self.running_time(), testimony);
         }
-        self.has_state && !context.services.departing.is_cancelled()
+        self.behavior.has_state && !context.services.departing.is_cancelled()
     }
 }

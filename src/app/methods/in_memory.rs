@@ -1,8 +1,8 @@
-//! Runs a type with methods as a [`KeyActor`].
+//! Describes a type with methods to the host of actors in memory.
 
 use std::{fmt, marker::PhantomData, time::Duration};
 
-use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use futures::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -14,13 +14,18 @@ use crate::{
     app::{
         durable_actors::{InspectError, Repetition},
         inspect::ActorInfo,
-        key_actors::{Activation, ActorContext, ActorType, IdType, KeyActor, Payload, Policy, key_of},
+        key_actors::{
+            ActorContext, ActorType, Behavior, EncodedReply, Engine, IdType, MemoryCodec, Methods, Outcome, Payload,
+            Protocol, decode_order, key_of,
+        },
     },
     client::Client,
+    encoding::plain::Plain,
     key::Key,
+    provider::reply_line,
 };
 
-/// An actor whose state is in memory. A new one starts as its `Default`. It has the guarantees of a [`KeyActor`].
+/// An actor whose state is in memory. A new one starts as its `Default`. It has the guarantees of a [`KeyActor`](crate::KeyActor).
 ///
 /// The attribute [`actor`](crate::actor) implements this, and takes the constants and `merge` from its block. Do not implement it
 /// yourself. Register the type with [`NodeBuilder::in_memory`](crate::NodeBuilder::in_memory).
@@ -31,14 +36,14 @@ use crate::{
 pub trait InMemory: Default + Send + 'static {
     /// The type's name on all nodes.
     const NAME: &'static str;
-    /// See [`KeyActor::VERSION`].
+    /// See [`KeyActor::VERSION`](crate::KeyActor::VERSION).
     const VERSION: u16 = 1;
     /// Whether all methods are idempotent. If so, a call is retried when an instance is lost before replying.
     const REPEATABLE: bool = false;
     /// How long an instance may have no call. It then ends, and its state with it.
     const IDLE: Duration = Duration::from_secs(600);
     /// How many instances one node starts. Beyond that, a call to a new id is [`CallError::NotApplied`]. States that other nodes hand
-    /// over count, but are always taken. An instance takes about 16 KiB beside its state, so the default stands for 800 MiB.
+    /// over count, but are always taken. An instance takes about 1 KiB beside its state.
     const INSTANCES_MAX: usize = 50_000;
     /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](Key::escape).
     type Id: IdType + ?Sized;
@@ -50,13 +55,19 @@ pub trait InMemory: Default + Send + 'static {
     type Handoff: Handoff<Self>;
 
     #[doc(hidden)]
+    fn plain_request(request: &Self::Request) -> Option<Plain>;
+
+    #[doc(hidden)]
+    fn plain_reply(reply: &Self::Reply) -> Option<Plain>;
+
+    #[doc(hidden)]
     fn handle(
         &mut self,
         request: Self::Request,
         context: &ActorContext,
     ) -> impl Future<Output = anyhow::Result<Self::Reply>> + Send;
 
-    /// See [`KeyActor::merge`].
+    /// See [`KeyActor::merge`](crate::KeyActor::merge).
     fn merge(newer: Self, older: Self) -> Option<Self> {
         let _ = (newer, older);
         None
@@ -69,7 +80,7 @@ pub trait InMemory: Default + Send + 'static {
     note = "derive the first two, or add `hand_over = false` to the attribute"
 )]
 pub trait Handoff<A> {
-    /// See [`KeyActor::Memory`].
+    /// See [`KeyActor::Memory`](crate::KeyActor::Memory).
     type Memory: Serialize + DeserializeOwned + Send + Sync + 'static;
     /// Whether that is anything.
     const HAS_STATE: bool;
@@ -137,7 +148,7 @@ impl<A: InMemory> InMemoryHandle<A> {
     /// See [`InspectError`].
     pub async fn inspect(&self) -> Result<ActorInfo, InspectError> {
         let key = self.key.as_ref().map_err(|reason| self.client.actors(A::NAME).durable().invalid(reason))?;
-        self.client.actor::<Hosted<A>>(key).inspect().await
+        self.client.actors(A::NAME).inspect_key(key, Some(A::VERSION)).await
     }
 }
 
@@ -148,7 +159,8 @@ impl<A: InMemory> Callee for InMemoryHandle<A> {
     fn send(self, request: A::Request, _: Repetition) -> PendingReply<A::Reply> {
         Box::pin(async move {
             let key = self.key.map_err(CallError::NotApplied)?;
-            self.client.ask_actor::<Hosted<A>>(&key, request).await.map_err(CallError::of_key_actor)
+            let reply = self.client.ask_actor(protocol::<A>(), &key, Payload::new(request)).await;
+            reply.map(Payload::downcast).map_err(CallError::of_key_actor)
         })
     }
 }
@@ -165,82 +177,56 @@ impl<A> fmt::Debug for InMemoryHandle<A> {
     }
 }
 
-pub(crate) fn actor_type<A: InMemory>() -> ActorType {
-    let policy = Policy { instances_max: A::INSTANCES_MAX, error_in: error_in::<A::Reply> };
-    ActorType::new(|| Hosted::<A>(PhantomData)).with_policy(policy)
-}
-
-fn error_in<R: Reply>(reply: &Payload) -> Option<&str> {
-    match reply.downcast_ref::<R>().error()? {
-        MethodError::Failed(error) => Some(error),
-        MethodError::Refused(_) => None,
-    }
-}
-
-/// The key actor of `A`.
-struct Hosted<A>(PhantomData<fn() -> A>);
-
 type Memory<A> = <<A as InMemory>::Handoff as Handoff<A>>::Memory;
 
-enum Mail<A: InMemory> {
-    Request(A::Request, RpcReplyPort<A::Reply>),
-    HandOver(RpcReplyPort<Memory<A>>),
-}
-
-impl<A: InMemory> ractor::Message for Mail<A> {}
-
-impl<A: InMemory> Actor for Hosted<A> {
-    type Msg = Mail<A>;
-    type State = (A, ActorContext);
-    type Arguments = Activation<Memory<A>>;
-
-    async fn pre_start(&self, _: ActorRef<Mail<A>>, start: Self::Arguments) -> Result<Self::State, ActorProcessingErr> {
-        let context = start.context();
-        Ok((start.memory.map_or_else(A::default, A::Handoff::unpack), context))
-    }
-
-    async fn handle(
-        &self,
-        _: ActorRef<Mail<A>>,
-        mail: Mail<A>,
-        (state, context): &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        match mail {
-            Mail::Request(request, port) => {
-                let reply = state.handle(request, context).await;
-                let _ = port.send(reply.unwrap_or_else(|error| A::Reply::of_error(failure(&error))));
-            }
-            // No request follows this.
-            Mail::HandOver(port) => {
-                let _ = port.send(A::Handoff::pack(std::mem::take(state)));
-            }
-        }
-        Ok(())
+fn protocol<A: InMemory>() -> &'static Protocol {
+    &const {
+        Protocol::in_memory::<A::Request, A::Reply>(A::NAME, A::VERSION, A::REPEATABLE, |request| {
+            A::plain_request(request.downcast_ref())
+        })
     }
 }
 
-fn failure(error: &anyhow::Error) -> MethodError {
-    MethodError::Failed(format!("{error:#}"))
+pub(crate) fn actor_type<A: InMemory>() -> ActorType {
+    ActorType::new(Behavior {
+        protocol: protocol::<A>(),
+        idle_timeout: A::IDLE,
+        instances_max: A::INSTANCES_MAX,
+        has_state: A::Handoff::HAS_STATE,
+        decode_order: decode_order::<A::Request>,
+        memory: MemoryCodec::of::<Memory<A>>(),
+        merge: |newer, older| A::merge(unpack(newer), unpack(older)).map(pack::<A>),
+        engine: Engine::Methods(
+            &const {
+                Methods {
+                    unpack: |memory| Payload::new(memory.map_or_else(A::default, unpack)),
+                    pack: |state| A::Handoff::HAS_STATE.then(|| pack::<A>(state.downcast())),
+                    handle: handle::<A>,
+                }
+            },
+        ),
+    })
 }
 
-impl<A: InMemory> KeyActor for Hosted<A> {
-    type Request = A::Request;
-    type Reply = A::Reply;
-    type Memory = Memory<A>;
-    const NAME: &'static str = A::NAME;
-    const VERSION: u16 = A::VERSION;
-    const REPEATABLE: bool = A::REPEATABLE;
-    const IDLE: Duration = A::IDLE;
+fn pack<A: InMemory>(state: A) -> Payload {
+    Payload::new(A::Handoff::pack(state))
+}
 
-    fn message(request: A::Request, port: RpcReplyPort<Self::Reply>) -> Mail<A> {
-        Mail::Request(request, port)
-    }
+fn unpack<A: InMemory>(memory: Payload) -> A {
+    A::Handoff::unpack(memory.downcast())
+}
 
-    fn hand_over(port: RpcReplyPort<Memory<A>>) -> Option<Mail<A>> {
-        A::Handoff::HAS_STATE.then_some(Mail::HandOver(port))
-    }
-
-    fn merge(newer: Memory<A>, older: Memory<A>) -> Option<Memory<A>> {
-        A::merge(A::Handoff::unpack(newer), A::Handoff::unpack(older)).map(A::Handoff::pack)
-    }
+fn handle<'a, A: InMemory>(
+    state: &'a mut Payload,
+    request: Payload,
+    context: &'a ActorContext,
+) -> BoxFuture<'a, EncodedReply> {
+    let state = state.downcast_mut::<A>();
+    Box::pin(async move {
+        let returned = state.handle(request.downcast(), context).await;
+        let error = returned.as_ref().err().map(|error| format!("{error:#}"));
+        let reply = returned.unwrap_or_else(|error| A::Reply::of_error(MethodError::Failed(format!("{error:#}"))));
+        let plain = A::plain_reply(&reply);
+        EncodedReply { line: reply_line(Ok(Outcome::Reply(reply)), plain), error }
+    })
 }

@@ -1,14 +1,14 @@
 //! Actors that are written as methods, with the attributes [`actor`](crate::actor) and [`durable`](crate::durable). See the guides to
 //! [actors](crate::guide::actors) and to [durable actors](crate::guide::durable_actors).
 //!
-//! This is a layer on [`KeyActor`](crate::KeyActor) and [`Durable`](crate::Durable), with no protocol of its own.
+//! They have the protocols and the guarantees of [`KeyActor`](crate::KeyActor) and [`Durable`](crate::Durable).
 
 // | file | concern |
 // | --- | --- |
 // | `call`, `error` | a call of either kind of actor, and why it has no reply |
 // | `reply` | the form in which a reply or a refusal travels and is recorded |
 // | `durable` | undoes a refused call, and sends methods as messages and timers |
-// | `in_memory` | runs a type as a key actor |
+// | `in_memory` | describes a type to the host of actors in memory |
 // | `checks` | turns mistakes in a signature into compiler errors |
 //
 // The attributes are in `macros/`.
@@ -33,6 +33,8 @@ pub use self::{
 pub mod __private {
     pub use anyhow;
     pub use serde;
+
+    pub use crate::encoding::plain::Plain;
 
     pub use super::{
         call::{Callee, call},

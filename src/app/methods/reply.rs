@@ -28,7 +28,7 @@ pub trait Reply: Serialize + DeserializeOwned + Send + 'static {
 pub enum MethodError {
     /// It has refused.
     Refused(Refusal),
-    /// It has failed, in an actor in memory. An error of the key actor's handler would end that.
+    /// It has failed, in an actor in memory, which keeps its state.
     Failed(String),
 }
 

@@ -64,7 +64,37 @@ impl<T> Queue<T> {
         });
         let newest = || self.waiting.iter().rev().find(|(_, (waiter, _))| *waiter == Waiter::Call).map(|(it, _)| *it);
         let next = is_overtaken.then(newest).flatten().unwrap_or(oldest);
-        self.waiting.remove(&next).map(|(_, item)| item)
+        self.remove(next)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns the place of the oldest item that `is_wanted`.
+    pub(crate) fn find(&self, is_wanted: impl Fn(&T) -> bool) -> Option<Ticket> {
+        self.waiting.iter().find(|(_, (_, item))| is_wanted(item)).map(|(ticket, _)| *ticket)
+    }
+
+    /// Takes out all items, the oldest first.
+    pub(crate) fn take_all(&mut self) -> Vec<T> {
+        std::mem::take(&mut self.waiting).into_values().map(|(_, item)| item).collect()
+    }
+
+    /// Like [`Self::give_up`] for a call, but only if that still waits.
+    pub(crate) fn remove_given_up(&mut self, now: Instant, ticket: Ticket) -> Option<T> {
+        let item = self.remove(ticket)?;
+        self.give_up(now, ticket, Waiter::Call);
+        Some(item)
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Option<T> {
+        let (_, item) = self.waiting.remove(&ticket)?;
+        if self.waiting.is_empty() {
+            // An emptied tree keeps its root, which is larger than an idle actor.
+            self.waiting = BTreeMap::new();
+        }
+        Some(item)
     }
 
     /// Records that the holder of `ticket` has given up before its handler has started.

@@ -60,12 +60,14 @@ struct Echo {
 
 #[async_trait]
 impl PeerService for Echo {
-    async fn service(
+    fn service(
         &self,
         _: &NodeName,
         call: super::wire::multiplex::ServiceCall,
-    ) -> Result<BoxStream<'static, Bytes>, Rejection> {
-        Ok(Box::pin(futures::stream::iter([call.body])))
+        address: crate::provider::ReturnAddress,
+    ) -> Result<super::StartedCall, Rejection> {
+        address.accept().reply(call.body);
+        Ok(super::StartedCall::default())
     }
 
     fn admit(&self, _hello: &Hello, _connected: Option<SocketAddr>) -> Result<(), HelloRefusal> {

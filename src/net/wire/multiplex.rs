@@ -19,12 +19,12 @@ impl ServiceCall {
     pub(crate) const LONG_POLL: &str = "watch";
 
     pub(crate) fn is_long_poll(&self) -> bool {
-        self.path.rsplit_once('/').is_some_and(|(_, method)| method == Self::LONG_POLL)
+        self.path.strip_suffix(Self::LONG_POLL).is_some_and(|service| service.ends_with('/'))
     }
 }
 
 /// Identifies a call within its connection and direction.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct CallId(pub(crate) u64);
 
 /// Identifies a pair of streams within its connection and direction. The first is 1.
@@ -45,6 +45,7 @@ pub(crate) enum Command {
 pub(crate) enum Part {
     /// A piece of a large reply, which the next part continues.
     Piece(Bytes),
+    /// An interim reply.
     Reply(Bytes),
     /// Ends the call, with a reply unless it is empty.
     Last(Bytes),

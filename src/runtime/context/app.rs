@@ -9,6 +9,7 @@ use std::{
     },
 };
 
+use foldhash::fast::FixedState;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -53,8 +54,8 @@ pub(crate) struct ServiceState {
     pub(crate) is_newcomer: AtomicBool,
     /// The actor types without an instance, each with its number of claims so far.
     pub(crate) idle_types: Mutex<BTreeMap<ServiceId, u64>>,
-    /// The latest group of each actor type that this node calls, by name and version.
-    pub(crate) actor_groups: Mutex<BTreeMap<(&'static str, u16), Arc<Group>>>,
+    /// Each actor type that this node calls, by name and version.
+    pub(crate) called_types: papaya::HashMap<(&'static str, u16), Arc<CalledType>, FixedState>,
     /// Limits the requests for watched states that cannot be parked, since each counts as a call at its host.
     pub(crate) watch_requests: Semaphore,
     /// Hashes of recent ids that are enums, each with that of its variant.
@@ -68,6 +69,12 @@ pub(crate) struct ServiceState {
     reporters: Mutex<BTreeMap<ServiceId, Weak<dyn Reporter>>>,
     /// What each durable type waits for before this node may get clients. Unlike other causes, these can return.
     pub(crate) store_obstacles: watch::Sender<BTreeMap<&'static str, String>>,
+}
+
+/// Where the calls to an actor type go, as of one view.
+pub(crate) struct CalledType {
+    pub(crate) group: Arc<Group>,
+    pub(crate) path: String,
 }
 
 /// A cache or an actor type, as operators see it.
@@ -99,7 +106,7 @@ impl Default for ServiceState {
             is_hosting: AtomicBool::new(true),
             is_newcomer: AtomicBool::new(false),
             idle_types: Mutex::default(),
-            actor_groups: Mutex::default(),
+            called_types: papaya::HashMap::default(),
             watch_requests: Semaphore::new(WATCH_REQUESTS_MAX),
             id_variants: std::iter::repeat_with(AtomicU64::default).take(ID_VARIANTS).collect(),
             allowed_ids: Mutex::default(),

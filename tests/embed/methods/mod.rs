@@ -4,6 +4,7 @@ mod compiler;
 mod durable;
 mod exact_values;
 mod in_memory;
+mod instances;
 mod passed_refusals;
 mod signatures;
 mod stored;
