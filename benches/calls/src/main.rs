@@ -1,45 +1,44 @@
-//! Typed calls between two processes: with datad-gossip, with `ractor_cluster`, and with `kameo`.
+//! Calls to 1,000 actors that echo them: with datad-gossip, with `ractor`, and with a [bare multiplexer](floor).
 //!
 //! ```sh
-//! cargo run --release --manifest-path benches/calls/Cargo.toml                    # about three minutes
-//! cargo run --release --manifest-path benches/calls/Cargo.toml -- datad-gossip    # it alone, for a profile
-//! cargo run --release --manifest-path benches/calls/Cargo.toml -- join            # see join.rs
+//! export RUSTFLAGS=  # without the instrumentation of tokio that the simulator needs
+//! cargo run --release --manifest-path benches/calls/Cargo.toml -- remote    # between two processes
+//! cargo run --release --manifest-path benches/calls/Cargo.toml -- local     # within one
+//! cargo run --release --manifest-path benches/calls/Cargo.toml -- sizes     # text, bytes and structs of several sizes
+//! cargo run --release --manifest-path benches/calls/Cargo.toml -- join      # see join.rs
 //! ```
 //!
-//! For each system, a second process echoes the calls. The systems run in turn, and the table shows the median of all
-//! rounds.
+//! The systems run in turn, and the table shows the median of all rounds. A second argument keeps only the systems whose names
+//! contain it, for a profile. They differ in these ways:
 //!
-//! The systems differ in these ways:
-//!
-//! - **Encryption.** Calls of datad-gossip are encrypted, and both ends prove who they are (QUIC with TLS 1.3). Those of
-//!   `kameo` are too (libp2p: Noise over TCP, as its own `bootstrap` has it). Those of `ractor_cluster` are plain TCP, its
-//!   default; it can use TLS.
-//! - **Lookup and failover.** Each call of datad-gossip looks up which node has the key, and may go on at another one if that
-//!   fails. The other two send to an actor that was looked up once, and report an error if its node fails.
-//! - **Order.** An actor answers one call after the other. `Client::call` has each one answered on its own.
-//! - **Encoding.** datad-gossip sends JSON, `kameo` MessagePack, and `ractor_cluster` the bytes as they are. The 4 KiB are
-//!   text, which is about as long in all of them; bytes would be several times as long in JSON.
+//! - **Encryption.** Calls of datad-gossip and of the multiplexer are encrypted (QUIC with TLS 1.3). Those of `ractor_cluster` are
+//!   plain TCP, its default.
+//! - **Lookup and failover.** Each call of datad-gossip looks up which node has the actor, and follows it if it moves. `ractor` sends
+//!   to an actor that was looked up once.
+//! - **Encoding.** datad-gossip encodes local calls too, so that they have the same result as remote ones. `ractor` does not.
+//! - **State.** A durable actor saves each call in a `MemoryStore`.
 
+mod floor;
 mod join;
 mod table;
 mod through_datad;
-mod through_kameo;
 mod through_ractor;
 mod turn;
 
 use std::{process::Stdio, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
-use futures::future::BoxFuture;
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
 };
 
-const SYSTEMS: [&str; 3] = ["datad-gossip", "ractor_cluster", "kameo"];
+const ACTORS: usize = 1_000;
 const ROUNDS: usize = 5;
-const TURN: Duration = Duration::from_secs(2);
+const TURN: Duration = Duration::from_secs(1);
 /// The levels of concurrency.
 const AT_ONCE: [usize; 2] = [1, 64];
 /// The timeout for the two processes to find each other.
@@ -48,19 +47,38 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The payload of a call.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, kameo::Reply)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Load {
     Number(u64),
     Text(String),
+    Bytes(Bytes),
+    Items(Vec<Item>),
 }
 
-/// Sends a load to the other process, and returns its reply.
-type Call = Arc<dyn Fn(Load) -> BoxFuture<'static, anyhow::Result<Load>> + Send + Sync>;
+/// It has about 50 bytes in JSON.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Item {
+    id: u64,
+    name: String,
+    price: f64,
+}
+
+/// Sends a load to the actor with this number, and returns its reply.
+type Call = Arc<dyn Fn(usize, Load) -> BoxFuture<'static, anyhow::Result<Load>> + Send + Sync>;
 
 /// A system under test, with its name in the table.
 struct Way {
     name: &'static str,
     call: Call,
+}
+
+impl Way {
+    fn new<F>(name: &'static str, call: impl Fn(usize, Load) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = anyhow::Result<Load>> + Send + 'static,
+    {
+        Self { name, call: Arc::new(move |actor, load| call(actor, load).boxed()) }
+    }
 }
 
 /// Prints this process's address, and serves until its parent exits.
@@ -93,22 +111,31 @@ async fn found<T>(look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
     tokio::time::timeout(TIMEOUT, looking).await.context("the processes do not find each other")
 }
 
-async fn compare(only: Option<&str>) -> anyhow::Result<()> {
-    let (mut processes, mut ways) = (Vec::new(), Vec::new());
-    for system in SYSTEMS.into_iter().filter(|system| only.is_none_or(|only| only == *system)) {
-        let (process, address) = start(system).await?;
-        processes.push(process);
-        ways.extend(match system {
-            "datad-gossip" => through_datad::connect(&address).await?,
-            "ractor_cluster" => vec![through_ractor::connect(&address).await?],
-            _ => vec![through_kameo::connect(&address).await?],
-        });
+fn number_and_text() -> Vec<(String, Load)> {
+    vec![("a number".to_owned(), Load::Number(u64::MAX)), ("4 KiB".to_owned(), Load::Text("x".repeat(4096)))]
+}
+
+/// The largest loads are just within the limit of a request.
+fn loads_of_all_sizes() -> Vec<(String, Load)> {
+    let mut loads = Vec::new();
+    for (name, size) in [("100 B", 100), ("10 KiB", 10 << 10), ("200 KiB", 200 << 10)] {
+        let item = |id| Item { id, name: format!("product {id}"), price: id as f64 / 4.0 };
+        loads.push((format!("{name} of text"), Load::Text("x".repeat(size))));
+        loads.push((format!("{name} of bytes"), Load::Bytes((0..size).map(|place| place as u8).collect())));
+        loads.push((format!("{name} of structs"), Load::Items((0..size as u64 / 50).map(item).collect())));
     }
+    loads
+}
+
+async fn compare(mut ways: Vec<Way>, only: &str, loads: Vec<(String, Load)>) -> anyhow::Result<()> {
+    ways.retain(|way| way.name.contains(only));
     for way in &ways {
-        found(async || (way.call)(Load::Number(0)).await.ok()).await?;
+        for actor in 0..ACTORS {
+            found(async || (way.call)(actor, Load::Number(0)).await.ok()).await?;
+        }
     }
     println!("{}", table::HEAD);
-    for (sent, load) in [("a number", Load::Number(u64::MAX)), ("4 KiB", Load::Text("x".repeat(4096)))] {
+    for (sent, load) in loads {
         for at_once in AT_ONCE {
             let mut rounds = Vec::new();
             for _ in 0..ROUNDS {
@@ -124,17 +151,40 @@ async fn compare(only: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn compare_remote(only: &str) -> anyhow::Result<()> {
+    let (_datad, address) = start("datad-gossip").await?;
+    let mut ways = through_datad::connect(&address).await?;
+    let (_ractor, address) = start("ractor_cluster").await?;
+    ways.push(through_ractor::connect(&address).await?);
+    let (_floor, address) = start("floor").await?;
+    ways.push(floor::connect(&address).await?);
+    compare(ways, only, number_and_text()).await
+}
+
+async fn compare_local(only: &str) -> anyhow::Result<()> {
+    let (_node, mut ways) = through_datad::local().await?;
+    ways.push(through_ractor::local().await?);
+    compare(ways, only, number_and_text()).await
+}
+
+async fn compare_sizes(only: &str) -> anyhow::Result<()> {
+    let (_datad, address) = start("datad-gossip").await?;
+    compare(through_datad::connect(&address).await?, only, loads_of_all_sizes()).await
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match arguments[..] {
-        ["answer", "datad-gossip"] => through_datad::answer().await,
-        ["answer", "ractor_cluster"] => through_ractor::answer().await,
-        ["answer", "kameo"] => through_kameo::answer().await,
-        ["join"] => join::measure().await,
-        [] => compare(None).await,
-        [only] if SYSTEMS.contains(&only) => compare(Some(only)).await,
-        _ => bail!("it takes no argument, `join`, or one of {SYSTEMS:?}"),
+    let mut arguments = std::env::args().skip(1);
+    let command = arguments.next().unwrap_or_default();
+    let name = arguments.next().unwrap_or_default();
+    match (command.as_str(), name.as_str()) {
+        ("answer", "datad-gossip") => through_datad::answer().await,
+        ("answer", "ractor_cluster") => through_ractor::answer().await,
+        ("answer", "floor") => floor::answer().await,
+        ("remote", only) => compare_remote(only).await,
+        ("local", only) => compare_local(only).await,
+        ("sizes", only) => compare_sizes(only).await,
+        ("join", _) => join::measure().await,
+        _ => bail!("name one of `remote`, `local`, `sizes` and `join`"),
     }
 }

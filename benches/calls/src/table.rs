@@ -3,11 +3,11 @@
 use crate::{Way, turn::Turn};
 
 pub(crate) const HEAD: &str = "\
-| what is sent | through | calls a second | beside ractor_cluster | median | 99 % |
+| what is sent | through | calls a second | relative to ractor | median | 99 % |
 | --- | --- | --- | --- | --- | --- |";
 
-/// The baseline.
-const COMPARED: &str = "ractor_cluster";
+/// The name of the baseline starts with this.
+const COMPARED: &str = "ractor";
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
@@ -17,7 +17,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 
 /// Prints a row for each system. Every round runs them in the same order.
 pub(crate) fn print(sent: &str, ways: &[Way], rounds: &[Vec<Turn>]) {
-    let compared = ways.iter().position(|way| way.name == COMPARED);
+    let compared = ways.iter().position(|way| way.name.starts_with(COMPARED));
     for (place, way) in ways.iter().enumerate() {
         let of = |value: fn(&Turn) -> f64| median(rounds.iter().map(|round| value(&round[place])));
         let speed = of(|turn| turn.speed);

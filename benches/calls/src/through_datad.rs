@@ -1,94 +1,96 @@
-//! Calls to a key that only the other node has, and to its actor.
+//! Calls to actors in memory and to durable ones, from another process or from their own node.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::net::SocketAddr;
 
 use anyhow::Context;
+use bytes::Bytes;
 use datad_gossip::{
-    Activation, Client, ClusterKey, Credentials, KeyActor, Node,
-    config::{NodeConfig, Profile},
-    key::Key,
-    provider::{Handlers, Message},
-    providers::Memory,
-    ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
+    Client, ClusterKey, Credentials, Node, actor, config::NodeConfig, durable, durable_actors::MemoryStore,
 };
+use serde::{Deserialize, Serialize};
 
-use crate::{Load, Way, answer_at};
+use crate::{Item, Load, Way, answer_at};
 
-const KEY: &str = "echo";
+/// Writes a type that counts its calls and echoes their loads, and a function that returns the way to it.
+macro_rules! echo {
+    ($kind:ident, $type:ident, $name:literal, $way:ident) => {
+        #[derive(Default, Serialize, Deserialize)]
+        struct $type {
+            calls: u64,
+        }
 
-impl Message for Load {
-    type Reply = Self;
-    const NAME: &'static str = "echo";
+        #[$kind(name = $name, id = usize)]
+        impl $type {
+            async fn number(&mut self, number: u64) -> u64 {
+                self.calls += 1;
+                number
+            }
+
+            async fn text(&mut self, text: String) -> String {
+                self.calls += 1;
+                text
+            }
+
+            async fn bytes(&mut self, bytes: Bytes) -> Bytes {
+                self.calls += 1;
+                bytes
+            }
+
+            async fn items(&mut self, items: Vec<Item>) -> Vec<Item> {
+                self.calls += 1;
+                items
+            }
+        }
+
+        fn $way(client: Client) -> Way {
+            Way::new(concat!("`#[", stringify!($kind), "]`"), move |actor, load| {
+                let echo = $type::at(&client, &actor);
+                async move {
+                    Ok(match load {
+                        Load::Number(number) => Load::Number(echo.number(number).await?),
+                        Load::Text(text) => Load::Text(echo.text(text).await?),
+                        Load::Bytes(bytes) => Load::Bytes(echo.bytes(bytes).await?),
+                        Load::Items(items) => Load::Items(echo.items(items).await?),
+                    })
+                }
+            })
+        }
+    };
 }
 
-/// Echoes each request.
-struct Echo;
-
-struct Order(Load, RpcReplyPort<Load>);
-
-impl datad_gossip::ractor::Message for Order {}
-
-impl Actor for Echo {
-    type Msg = Order;
-    type State = ();
-    type Arguments = Activation<()>;
-
-    async fn pre_start(&self, _: ActorRef<Order>, _: Activation<()>) -> Result<(), ActorProcessingErr> {
-        Ok(())
-    }
-
-    async fn handle(
-        &self,
-        _: ActorRef<Order>,
-        Order(load, reply): Order,
-        (): &mut (),
-    ) -> Result<(), ActorProcessingErr> {
-        Ok(reply.send(load)?)
-    }
-}
-
-impl KeyActor for Echo {
-    type Request = Load;
-    type Reply = Load;
-    type Memory = ();
-    const NAME: &'static str = "echo-actor";
-
-    fn message(load: Load, reply: RpcReplyPort<Load>) -> Order {
-        Order(load, reply)
-    }
-}
+echo!(actor, Echo, "echo", in_memory);
+echo!(durable, DurableEcho, "durable-echo", durable);
 
 fn config(seeds: Vec<String>) -> NodeConfig {
-    let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-    NodeConfig { listen, seeds, profile: Profile::local(), ..NodeConfig::default() }
+    NodeConfig { listen: SocketAddr::from(([127, 0, 0, 1], 0)), seeds, ..NodeConfig::default() }
+}
+
+fn ways(client: Client) -> Vec<Way> {
+    vec![in_memory(client.clone()), durable(client)]
+}
+
+async fn host(secret: ClusterKey) -> anyhow::Result<Node> {
+    let builder = Node::builder("host".parse()?).config(config(Vec::new()));
+    let builder = builder.in_memory::<Echo>().durable::<DurableEcho>(MemoryStore::default());
+    Ok(builder.credentials(Credentials::ClusterKey(secret)).start().await?)
 }
 
 pub(crate) async fn answer() -> anyhow::Result<()> {
-    let (secret, memory) = (ClusterKey::generate(), Memory::default());
-    memory.insert(Key::new(KEY)?, "data");
-    let builder = Node::builder("holder".parse()?).config(config(Vec::new())).provider(Arc::new(memory));
-    let builder = builder.handlers(Handlers::new().on(|_key, load: Load| async { Ok(load) })).actor(|| Echo);
-    let node = builder.credentials(Credentials::ClusterKey(secret.clone())).start().await?;
+    let secret = ClusterKey::generate();
+    let node = host(secret.clone()).await?;
     answer_at(format!("{} {}", node.address(), secret.to_text())).await
 }
 
-/// Joins as an observer: it calls as a node does, and no key or actor moves to it.
+/// Joins as an observer: it calls as a node does, and no actor moves to it.
 pub(crate) async fn connect(address: &str) -> anyhow::Result<Vec<Way>> {
     let (address, secret) = address.split_once(' ').context("an address and a key")?;
     let credentials = Credentials::ClusterKey(ClusterKey::parse(secret)?);
-    let client = Client::join("caller".parse()?, credentials, config(vec![address.to_owned()])).await?;
-    let key = Key::new(KEY)?;
-    let actor = client.actor::<Echo>(&key);
-    let call = move |load| {
-        let (client, key) = (client.clone(), key.clone());
-        Box::pin(async move { Ok(client.call(&key, load).await?) }) as _
-    };
-    let ask = move |load| {
-        let actor = actor.clone();
-        Box::pin(async move { Ok(actor.ask(load).await?) }) as _
-    };
-    Ok(vec![
-        Way { name: "datad-gossip, `call`", call: Arc::new(call) },
-        Way { name: "datad-gossip, `actor`", call: Arc::new(ask) },
-    ])
+    Ok(ways(Client::join("caller".parse()?, credentials, config(vec![address.to_owned()])).await?))
+}
+
+/// Starts a node in this process.
+pub(crate) async fn local() -> anyhow::Result<(Node, Vec<Way>)> {
+    let node = host(ClusterKey::generate()).await?;
+    let ways = ways(node.client());
+    Ok((node, ways))
 }

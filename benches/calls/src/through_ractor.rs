@@ -1,17 +1,14 @@
-//! Calls to an actor of another node of `ractor_cluster`.
+//! Calls to the actors of `ractor`, from another node of `ractor_cluster` or from their own process.
 
-use std::{
-    net::{Ipv4Addr, TcpListener},
-    sync::Arc,
-};
+use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::bail;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, pg, rpc::CallResult};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect, node::NodeConnectionMode};
 
-use crate::{Load, Way, answer_at, found};
+use crate::{ACTORS, Load, Way, answer_at, found};
 
-/// The group by which the other node finds the actor.
+/// The group by which the other node finds the actors.
 const GROUP: &str = "echo";
 
 /// Echoes each request.
@@ -53,9 +50,16 @@ async fn node(name: &str) -> anyhow::Result<(ActorRef<NodeServerMessage>, u16)> 
     Ok((node, port))
 }
 
+async fn spawn_all() -> anyhow::Result<Vec<ActorRef<Order>>> {
+    let mut actors = Vec::new();
+    for _ in 0..ACTORS {
+        actors.push(Actor::spawn(None, Echo, ()).await?.0);
+    }
+    Ok(actors)
+}
+
 pub(crate) async fn answer() -> anyhow::Result<()> {
-    let (echo, _) = Actor::spawn(None, Echo, ()).await?;
-    pg::join(GROUP.to_owned(), vec![echo.get_cell()]);
+    pg::join(GROUP.to_owned(), spawn_all().await?.iter().map(|actor| actor.get_cell()).collect());
     let (_node, port) = node("holder").await?;
     answer_at(format!("127.0.0.1:{port}")).await
 }
@@ -70,19 +74,25 @@ fn replied<R>(result: CallResult<R>) -> anyhow::Result<R> {
 pub(crate) async fn connect(address: &str) -> anyhow::Result<Way> {
     let (node, _) = node("caller").await?;
     client_connect(&node, address).await?;
-    let actor = found(async || pg::get_members(&GROUP.to_owned()).pop()).await?;
-    let actor = ActorRef::<Order>::from(actor);
-    let call = move |load| {
-        let actor = actor.clone();
-        let reply = async move {
+    let members = found(async || Some(pg::get_members(&GROUP.to_owned())).filter(|all| all.len() == ACTORS)).await?;
+    Ok(way("ractor_cluster", members.into_iter().map(ActorRef::from).collect()))
+}
+
+pub(crate) async fn local() -> anyhow::Result<Way> {
+    Ok(way("ractor", spawn_all().await?))
+}
+
+fn way(name: &'static str, actors: Vec<ActorRef<Order>>) -> Way {
+    Way::new(name, move |actor, load| {
+        let actor = actors[actor].clone();
+        async move {
             Ok(match load {
                 Load::Number(number) => {
                     Load::Number(replied(actor.call(|reply| Order::Number(number, reply), None).await?)?)
                 }
                 Load::Text(text) => Load::Text(replied(actor.call(|reply| Order::Text(text, reply), None).await?)?),
+                Load::Bytes(_) | Load::Items(_) => bail!("ractor gets only numbers and texts"),
             })
-        };
-        Box::pin(reply) as _
-    };
-    Ok(Way { name: "ractor_cluster", call: Arc::new(call) })
+        }
+    })
 }

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::{Load, Way};
+use crate::{ACTORS, Load, Way};
 
 /// The results of a run.
 pub(crate) struct Turn {
@@ -18,17 +18,21 @@ pub(crate) struct Turn {
     pub(crate) longest: Duration,
 }
 
-/// Runs `at_once` callers in a closed loop.
+/// Runs `at_once` callers in a closed loop. Each goes through all actors, from another start.
 pub(crate) async fn take(way: &Way, load: &Load, at_once: usize, time: Duration) -> anyhow::Result<Turn> {
     let begin = Instant::now();
-    let callers = (0..at_once).map(|_| {
-        let (call, load) = (way.call.clone(), load.clone());
+    let callers = (0..at_once).map(|number| {
+        let call = way.call.clone();
+        let load = load.clone();
+        let first_actor = number * ACTORS / at_once;
         let caller = async move {
             let mut times = Vec::new();
-            while begin.elapsed() < time {
-                let sent = Instant::now();
-                let reply = call(load.clone()).await?;
-                times.push(sent.elapsed());
+            let mut sent = Instant::now();
+            while sent < begin + time {
+                let reply = call((first_actor + times.len()) % ACTORS, load.clone()).await?;
+                let answered = Instant::now();
+                times.push(answered - sent);
+                sent = answered;
                 ensure!(reply == load, "it got back something else");
             }
             Ok(times)
