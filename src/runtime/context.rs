@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use tokio::{sync::watch, time::Instant};
+use tokio::{runtime::Handle, sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::app::ServiceState;
@@ -55,6 +55,7 @@ pub(crate) struct Context {
     /// The tasks that end with the node.
     pub(crate) tasks: TaskTracker,
     /// Mirrors `stop` for hot paths, because reading the token takes a lock.
+    runtime: Handle,
     has_ended: AtomicBool,
     began: Instant,
 }
@@ -86,6 +87,7 @@ impl Context {
             rechecks_absences: true,
             stop,
             tasks,
+            runtime: Handle::current(),
             has_ended,
             began: Instant::now(),
         }
@@ -172,7 +174,7 @@ impl Context {
         result.unwrap_or_else(|| Err(RouteError::stopped(key, &self.name).into()))
     }
 
-    /// Spawns a task that ends when the node does.
+    /// Spawns a task that ends when the node does. It runs on the node's runtime, which may outlive that of a caller.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
     }
@@ -180,13 +182,14 @@ impl Context {
     /// Is not generic, because tokio's task code is compiled up to four times for each type of future.
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
+        let task = async move {
             // A short task then ends without ever waiting for the token.
             tokio::select! {
                 biased;
                 () = task => {}
                 () = stop.cancelled() => {}
             }
-        });
+        };
+        self.tasks.spawn_on(task, &self.runtime);
     }
 }

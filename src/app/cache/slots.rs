@@ -66,7 +66,7 @@ impl Slots {
 
     async fn acquire_first(&self, semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
         let _queued = Counted::new(&self.awaited);
-        let mut turn = self.foreground.take(Waiter::Call).await;
+        let mut turn = self.foreground.queue(Waiter::Call).turn().await;
         let permit = semaphore.clone().acquire_owned().await.ok();
         turn.begin();
         permit

@@ -1,4 +1,4 @@
-//! The lock at which calls wait for their actor. Its [`Queue`] decides who is next.
+//! The lock at which calls wait for their durable actor, and loads for a slot. Its [`Queue`] decides who is next.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -26,6 +26,9 @@ pub(crate) struct Turn<T> {
     wait: Option<Wait<T>>,
 }
 
+/// A turn that may not have come yet.
+pub(crate) struct Place<T>(Turn<T>);
+
 struct Wait<T> {
     ticket: Ticket,
     waiter: Waiter,
@@ -43,27 +46,34 @@ impl<T> Turns<T> {
         Some(Turn { turns: self.clone(), value: Some(value), wait: None })
     }
 
-    /// Waits for the turn. Cancel safe.
-    pub(crate) async fn take(self: &Arc<Self>, waiter: Waiter) -> Turn<T> {
-        let mut turn = self.take_or_queue(waiter);
-        if let Some(wait) = &mut turn.wait {
-            turn.value = (&mut wait.granted).await.ok();
-        }
-        turn
-    }
-
-    fn take_or_queue(self: &Arc<Self>, waiter: Waiter) -> Turn<T> {
+    /// Takes the turn if it is free, and otherwise the last place in the queue.
+    pub(crate) fn queue(self: &Arc<Self>, waiter: Waiter) -> Place<T> {
         let mut state = self.state();
         let value = state.value.take();
         let wait = value.is_none().then(|| {
             let (grant, granted) = oneshot::channel();
             Wait { ticket: state.queue.push(Instant::now().into_std(), waiter, grant), waiter, granted }
         });
-        Turn { turns: self.clone(), value, wait }
+        Place(Turn { turns: self.clone(), value, wait })
     }
 
     fn state(&self) -> MutexGuard<'_, State<T>> {
         self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl<T> Place<T> {
+    pub(crate) fn has_to_wait(&self) -> bool {
+        self.0.value.is_none()
+    }
+
+    /// Waits for the turn. Cancel safe.
+    pub(crate) async fn turn(self) -> Turn<T> {
+        let mut turn = self.0;
+        if let Some(wait) = &mut turn.wait {
+            turn.value = (&mut wait.granted).await.ok();
+        }
+        turn
     }
 }
 
@@ -117,7 +127,7 @@ mod tests {
         let turns = Turns::new(0);
         let mut first = turns.try_take().unwrap();
         let [mut early, mut late, mut delivery] =
-            [Waiter::Call, Waiter::Call, Waiter::Delivery].map(|waiter| turns.take(waiter).boxed());
+            [Waiter::Call, Waiter::Call, Waiter::Delivery].map(|waiter| turns.queue(waiter).turn().boxed());
         assert!([poll!(&mut early), poll!(&mut late), poll!(&mut delivery)].iter().all(|poll| poll.is_pending()));
         drop(early);
         *first += 1;

@@ -9,7 +9,7 @@ use tracing::{Instrument, Span, debug, warn};
 use super::{
     definition::{DurableError, ReplyLine, Response},
     host::{Host, InUse},
-    instance::{Instance, Reading, Slot, Standing, Turn},
+    instance::{Instance, Place, Reading, Slot, Standing, Turn},
     monitor::Unfit,
     record::RecordedOutcome,
     reply::Port,
@@ -45,10 +45,12 @@ struct Arrival {
     is_read: bool,
     request: Payload,
     span: Span,
+    /// Its place in the queue, unless something has to be looked up first.
+    queued: Option<(Place, InUse)>,
 }
 
 impl Host {
-    /// Starts the task of a call.
+    /// Puts a call into its actor's queue, and starts its task.
     pub(super) fn on_order(
         self: Arc<Self>,
         key: Key,
@@ -69,7 +71,12 @@ impl Host {
         }
         let weak_answer = answer.downgrade();
         let span = spans::handle(self.name(), &key, &context.name);
-        context.spawn(self.clone().serve(key, terms.id, Arrival { idempotency_key, is_read, request, span }, answer));
+        // Tasks start in any order, so the call takes its place here.
+        let may_queue = idempotency_key.is_none() && self.monitor.is_settled();
+        let instance = may_queue.then(|| self.enter_for(&key, &answer).ok()).flatten();
+        let queued = instance.map(|instance| (instance.queue(Waiter::Call), instance));
+        let arrival = Arrival { idempotency_key, is_read, request, span, queued };
+        context.spawn(self.clone().serve(key, terms.id, arrival, answer));
         Some(Box::new(move || weak_answer.abandon()))
     }
 
@@ -106,16 +113,22 @@ impl Host {
         arrival: Arrival,
         answer: &Answer,
     ) -> Result<(InUse, Turn, Job), Refusal> {
-        let Arrival { idempotency_key, is_read, request, span } = arrival;
-        if !self.monitor.is_settled() {
-            self.check_fitness()?;
-            self.monitor.settle().boxed().await.map_err(Refusal::Unfit)?;
-        }
-        self.check_fitness()?;
-        let instance = self.enter(key).ok_or(Refusal::Elsewhere)?;
-        answer.enqueue(&instance.activity);
+        let Arrival { idempotency_key, is_read, request, span, queued } = arrival;
+        let (place, instance) = match queued {
+            Some((place, instance)) => (Some(place), instance),
+            None => {
+                if !self.monitor.is_settled() {
+                    self.check_fitness()?;
+                    self.monitor.settle().boxed().await.map_err(Refusal::Unfit)?;
+                }
+                (None, self.enter_for(key, answer)?)
+            }
+        };
         let (turn, cause) = match idempotency_key {
-            None => (self.prepare(&instance).await?, if is_read { Cause::Read } else { Cause::Call }),
+            None => {
+                let place = place.unwrap_or_else(|| instance.queue(Waiter::Call));
+                (self.prepare(&instance, place).await?, if is_read { Cause::Read } else { Cause::Call })
+            }
             Some(key) => {
                 let request = self.behavior.encode_request(&request);
                 let request = request.map_err(|error| Refusal::NotApplied(format!("the request {error}")))?;
@@ -130,6 +143,14 @@ impl Host {
             return Err(self.wait_for_majority().boxed().await);
         }
         Ok((instance, turn, Job { request, cause, span }))
+    }
+
+    /// Returns the instance of `key`, and counts the call in its queue.
+    fn enter_for(self: &Arc<Self>, key: &Key, answer: &Answer) -> Result<InUse, Refusal> {
+        self.check_fitness()?;
+        let instance = self.enter(key).ok_or(Refusal::Elsewhere)?;
+        answer.enqueue(&instance.activity);
+        Ok(instance)
     }
 
     pub(super) fn check_fitness(&self) -> Result<(), Refusal> {
@@ -182,7 +203,7 @@ impl Host {
                     return Err(Refusal::NotApplied(format!("cannot look up the idempotency key: {error}")));
                 }
             }
-            let turn = self.prepare(instance).await?;
+            let turn = self.prepare(instance, instance.queue(Waiter::Call)).await?;
             if reading.is_valid() {
                 return Ok(turn);
             }
@@ -206,7 +227,7 @@ impl Host {
             return Ok(reading);
         }
         loop {
-            let last_change = self.take_turn_with_record(instance, waiter).await?.last_change.clone();
+            let last_change = self.take_turn_with_record(instance, instance.queue(waiter)).await?.last_change.clone();
             if let Some(reading) = instance.try_read(&rows) {
                 return Ok(reading);
             }
@@ -215,15 +236,15 @@ impl Host {
     }
 
     /// Returns the turn of a call, with a state to build on.
-    pub(super) async fn prepare(&self, instance: &Instance) -> Result<Turn, Refusal> {
-        let mut turn = self.take_turn_with_record(instance, Waiter::Call).await?;
+    async fn prepare(&self, instance: &Instance, place: Place) -> Result<Turn, Refusal> {
+        let mut turn = self.take_turn_with_record(instance, place).await?;
         self.decode_state(instance, &mut turn).await?;
         Ok(turn)
     }
 
     /// Like [`Host::prepare`], but the state may still need [`Host::decode_state`].
-    pub(super) async fn take_turn_with_record(&self, instance: &Instance, waiter: Waiter) -> Result<Turn, Refusal> {
-        instance.moved.run_until_cancelled(self.take_loaded_turn(instance, waiter)).await.ok_or(Refusal::Elsewhere)?
+    pub(super) async fn take_turn_with_record(&self, instance: &Instance, place: Place) -> Result<Turn, Refusal> {
+        instance.moved.run_until_cancelled(self.take_loaded_turn(instance, place)).await.ok_or(Refusal::Elsewhere)?
     }
 
     pub(super) async fn decode_state(&self, instance: &Instance, slot: &mut Slot) -> Result<(), Refusal> {
@@ -240,8 +261,8 @@ impl Host {
         }
     }
 
-    async fn take_loaded_turn(&self, instance: &Instance, waiter: Waiter) -> Result<Turn, Refusal> {
-        let mut turn = instance.take_turn(waiter).await;
+    async fn take_loaded_turn(&self, instance: &Instance, place: Place) -> Result<Turn, Refusal> {
+        let mut turn = instance.take_turn(place).await;
         if instance.commits().is_next_round_full() {
             let last_change = turn.last_change.clone();
             let _ = last_change.pass().await;

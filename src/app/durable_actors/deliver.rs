@@ -302,7 +302,8 @@ impl<'a> Courier<'a> {
     }
 
     async fn await_turn(&self, row: &StoredMessage) -> Result<Turn, End> {
-        let turn = self.holding_actor(self.host.take_turn_with_record(self.instance, Waiter::Delivery)).await;
+        let place = self.instance.queue(Waiter::Delivery);
+        let turn = self.holding_actor(Box::pin(self.host.take_turn_with_record(self.instance, place))).await;
         turn.map_err(|refusal| self.refuse(row, refusal))
     }
 

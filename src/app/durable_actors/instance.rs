@@ -47,6 +47,7 @@ pub(super) struct DeliveryGates {
 }
 
 pub(super) type Turn = turns::Turn<Slot>;
+pub(super) type Place = turns::Place<Slot>;
 
 /// What only the call whose turn it is may use.
 pub(super) struct Slot {
@@ -114,13 +115,14 @@ impl Instance {
         }
     }
 
-    /// Waits until the actor is free for `waiter`. Cancel safe.
-    pub(super) async fn take_turn(&self, waiter: Waiter) -> Turn {
-        if let Some(turn) = self.turns.try_take() {
-            return turn;
-        }
-        let _waiting = Counted::new(&self.waiting);
-        self.turns.take(waiter).await
+    pub(super) fn queue(&self, waiter: Waiter) -> Place {
+        self.turns.queue(waiter)
+    }
+
+    /// Waits until the actor is free for the holder of `place`. Cancel safe.
+    pub(super) async fn take_turn(&self, place: Place) -> Turn {
+        let _waiting = place.has_to_wait().then(|| Counted::new(&self.waiting));
+        place.turn().await
     }
 
     /// Completes when some call waits for its turn.

@@ -17,9 +17,11 @@ use tracing::{debug, error, warn};
 use super::{
     actor::Activation,
     host::{Entry, Host, Running, SUPERSEDED},
-    instance::{Calls, Instance, Stop, now},
+    instance::Instance,
     messages::{Claim, Offer, Release, TOO_MANY_INSTANCES},
     payload::Payload,
+    queued_call::{Calls, now},
+    stop::Stop,
 };
 use crate::{
     app::common::{
@@ -249,7 +251,7 @@ impl Driver {
                     entry.calls.open(now())
                 });
                 if let Some(shift) = shift {
-                    instance.work(&self.host, shift);
+                    self.host.start_worker(instance, shift);
                 }
             }
             Err(error) => {
@@ -308,7 +310,7 @@ impl Driver {
         let activation =
             Activation::new(self.key.clone(), grant.fence, memory, client, self.host.home.resources.clone());
         let activity = self.entry(|entry| entry.activity.clone());
-        let started = Instance::start(&self.host, activation, self.calls(), activity).await?;
+        let started = Instance::start(&self.host.home, &self.host.behavior, activation, self.calls(), activity).await?;
         self.report_dropped(dropped_field);
         Ok(started)
     }
@@ -425,7 +427,7 @@ impl Driver {
     /// Stops a closed instance, and collects its state for a move. Returns false if it had to be killed.
     async fn stop(&self, instance: &Instance, stop: Stop, memory: &mut Option<Payload>) -> bool {
         let limit = self.host.home.handoff_timeout;
-        let is_clean = running_time::timeout(limit, instance.stop(&self.host, stop, memory)).await.is_some();
+        let is_clean = running_time::timeout(limit, instance.stop(stop, limit, memory)).await.is_some();
         if !is_clean {
             warn!(actor = self.name(), key = %self.key, ?limit, "killing an actor that exceeded the handoff timeout");
             instance.kill().await;

@@ -17,10 +17,11 @@ use tracing::warn;
 
 use super::{
     behavior::Behavior,
-    instance::{Calls, CountedInstance, Instance, InstanceCount, now},
+    instance::{CountedInstance, Instance, InstanceCount},
     intake::Intake,
-    mailbox::Mailbox,
+    mailbox::{Mailbox, Shift},
     protocol::Protocol,
+    queued_call::{Calls, now},
 };
 use crate::{
     app::common::{
@@ -251,6 +252,22 @@ impl Host {
     pub(super) fn wake(self: &Arc<Self>, key: &Key) {
         if let Some(entry) = self.entries().get_mut(key) {
             self.wake_driver(key, entry);
+        }
+    }
+
+    /// Starts the task in which `instance` handles the calls of `shift`.
+    pub(super) fn start_worker(self: &Arc<Self>, instance: Instance, shift: Shift) {
+        let context = &self.home.shared.context;
+        match instance {
+            Instance::Methods(instance) => {
+                let host = self.clone();
+                context.spawn(async move {
+                    if let Some(failed) = instance.work(shift).await {
+                        host.wake(failed);
+                    }
+                });
+            }
+            Instance::Ractor(instance) => context.spawn(instance.work(self.home.shared.clone(), shift)),
         }
     }
 

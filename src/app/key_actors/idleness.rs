@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{host::Host, instance::now};
+use super::{host::Host, queued_call::now};
 use crate::runtime::context::REPORT_SLICE_ACTORS;
 
 /// The shortest pause between two sweeps.

@@ -1,4 +1,4 @@
-//! One running instance of an actor in memory, as its host sees it, and the calls that wait for it.
+//! One running instance of an actor in memory, as its host sees it.
 
 use std::{
     future::pending,
@@ -6,50 +6,27 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::Instant,
+    time::Duration,
 };
-
-use tracing::Span;
 
 use super::{
     actor::Activation,
-    behavior::Engine,
-    host::Host,
-    intake::Answer,
-    mailbox::{Mailbox, Shift},
-    messages::CallId,
+    behavior::{Behavior, Engine},
     method_instance::MethodInstance,
     payload::Payload,
+    queued_call::Calls,
     ractor_instance::RactorInstance,
+    stop::Stop,
 };
-use crate::{app::common::meter::Activity, provider::BoxError};
-
-/// A call in a mailbox.
-pub(super) struct QueuedCall {
-    pub(super) id: CallId,
-    pub(super) request: Payload,
-    pub(super) answer: Answer,
-    /// Its part of a trace.
-    pub(super) span: Span,
-}
-
-pub(super) type Calls = Arc<Mailbox<QueuedCall>>;
+use crate::{
+    app::common::{Home, meter::Activity},
+    provider::BoxError,
+};
 
 #[derive(Clone)]
 pub(super) enum Instance {
     Methods(Arc<MethodInstance>),
     Ractor(Arc<RactorInstance>),
-}
-
-/// Why an instance stops.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stop {
-    /// It has ended by itself, or has failed.
-    Ended,
-    Idle,
-    Move,
-    /// It was started only to show its empty state.
-    Probe,
 }
 
 /// The number of a type's instances that start, run or stop on this node.
@@ -59,35 +36,22 @@ pub(super) struct InstanceCount(Arc<AtomicUsize>);
 /// Counts one instance until it is dropped.
 pub(super) struct CountedInstance(Arc<AtomicUsize>);
 
-/// Returns the time for a [`Mailbox`].
-pub(super) fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
-}
-
 impl Instance {
     pub(super) async fn start(
-        host: &Arc<Host>,
+        home: &Home,
+        Behavior { protocol, engine, .. }: &Behavior,
         activation: Activation<Payload>,
         calls: Calls,
         activity: Arc<Activity>,
     ) -> Result<Self, BoxError> {
-        Ok(match &host.behavior.engine {
+        Ok(match engine {
             Engine::Methods(methods) => {
-                Self::Methods(MethodInstance::start(host, methods, activation, calls, activity))
+                Self::Methods(MethodInstance::start(home, protocol, methods, activation, calls, activity))
             }
             Engine::Ractor(actors) => {
-                Self::Ractor(RactorInstance::start(host, actors.clone(), activation, calls, activity).await?)
+                Self::Ractor(RactorInstance::start(home, protocol, actors.clone(), activation, calls, activity).await?)
             }
         })
-    }
-
-    /// Starts the task that handles the calls of `shift`.
-    pub(super) fn work(self, host: &Arc<Host>, shift: Shift) {
-        let context = &host.home.shared.context;
-        match self {
-            Self::Methods(instance) => context.spawn(instance.work(host.clone(), shift)),
-            Self::Ractor(instance) => context.spawn(instance.work(host.home.shared.clone(), shift)),
-        }
     }
 
     /// Returns whether it can end without a call. Its driver then has to wait for [`Self::ended`].
@@ -109,10 +73,11 @@ impl Instance {
     }
 
     /// Stops it after its running handler, and puts its state into `memory` if that is needed. Its mailbox is closed.
-    pub(super) async fn stop(&self, host: &Host, stop: Stop, memory: &mut Option<Payload>) {
+    /// The caller kills it after `limit`.
+    pub(super) async fn stop(&self, stop: Stop, limit: Duration, memory: &mut Option<Payload>) {
         match self {
             Self::Methods(instance) => *memory = instance.stop(stop).await,
-            Self::Ractor(instance) => instance.stop(stop, host.home.handoff_timeout, memory).await,
+            Self::Ractor(instance) => instance.stop(stop, limit, memory).await,
         }
     }
 

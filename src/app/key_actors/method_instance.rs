@@ -9,14 +9,19 @@ use super::{
     actor::Activation,
     behavior::Methods,
     context::ActorContext,
-    host::Host,
-    instance::{Calls, QueuedCall, Stop, now},
     mailbox::Shift,
     payload::Payload,
+    protocol::Protocol,
+    queued_call::{Calls, QueuedCall, now},
+    stop::Stop,
 };
-use crate::app::common::{deadlock::Task, isolated, meter::Activity, spans};
+use crate::{
+    app::common::{Home, deadlock::Task, isolated, meter::Activity, spans},
+    key::Key,
+};
 
 pub(super) struct MethodInstance {
+    protocol: &'static Protocol,
     methods: &'static Methods,
     /// `None` once it has ended. A worker holds the lock while a handler runs.
     state: Mutex<Option<Payload>>,
@@ -31,16 +36,18 @@ pub(super) struct MethodInstance {
 impl MethodInstance {
     /// Creates the state, which may panic.
     pub(super) fn start(
-        host: &Host,
+        home: &Home,
+        protocol: &'static Protocol,
         methods: &'static Methods,
         activation: Activation<Payload>,
         calls: Calls,
         activity: Arc<Activity>,
     ) -> Arc<Self> {
         let context = activation.context();
-        let task = Task::new(&host.home.shared, &host.home.waits, host.protocol.task_id(&activation.key));
+        let task = Task::new(&home.shared, &home.waits, protocol.task_id(&activation.key));
         let state = Mutex::new(Some((methods.unpack)(activation.memory)));
         Arc::new(Self {
+            protocol,
             methods,
             state,
             context,
@@ -52,31 +59,32 @@ impl MethodInstance {
         })
     }
 
-    /// Handles calls until the mailbox is empty or closed.
-    pub(super) async fn work(self: Arc<Self>, host: Arc<Host>, shift: Shift) {
+    /// Handles calls until the mailbox is empty or closed. Returns its key if it has failed.
+    pub(super) async fn work(&self, shift: Shift) -> Option<&Key> {
         loop {
             // The lock comes first, so that `stop` cannot take the state from a call that has left the mailbox.
             let mut state = self.state.lock().await;
-            let Some(call) = self.calls.pop(now(), &shift) else { return };
-            self.handle(&host, &mut state, call).await;
+            let Some(call) = self.calls.pop(now(), &shift) else { break };
+            self.handle(&mut state, *call).await;
             drop(state);
             if !self.calls.continues(now(), &shift) {
-                return;
+                break;
             }
             // A handler may never wait, and the reply has to leave.
             tokio::task::yield_now().await;
         }
+        self.failure.get().map(|_| &self.context.key)
     }
 
-    async fn handle(&self, host: &Arc<Host>, state: &mut Option<Payload>, call: QueuedCall) {
+    async fn handle(&self, state: &mut Option<Payload>, call: QueuedCall) {
         let QueuedCall { request, answer, span, .. } = call;
         let key = &self.context.key;
         answer.dequeue();
-        let busy = self.activity.begin_handler(host.home.shared.context.uptime());
+        let busy = self.activity.begin_handler(self.context.client.shared().context.uptime());
         let value = state.as_mut().expect("the mailbox is closed before the state is taken");
         let handler = isolated(async { Ok((self.methods.handle)(value, request, &self.context).await) });
         let handler =
-            self.task.run(handler).instrument(spans::actor(&span, host.protocol.name(), key)).instrument(span);
+            self.task.run(handler).instrument(spans::actor(&span, self.protocol.name(), key)).instrument(span);
         let handled = tokio::select! {
             biased;
             handled = handler => Some(handled),
@@ -89,9 +97,8 @@ impl MethodInstance {
                 self.calls.close();
                 let failure = self.failure.get_or_init(|| failure.into());
                 answer.fail(&format!("the actor ended before it replied: {failure}"));
-                host.wake(key);
             }
-            None if host.protocol.is_repeatable() => answer.redirect(),
+            None if self.protocol.is_repeatable() => answer.redirect(),
             None => answer.fail("the actor ended before it replied"),
         }
     }
@@ -99,7 +106,7 @@ impl MethodInstance {
     /// Waits for the running handler, and returns what a successor gets.
     pub(super) async fn stop(&self, stop: Stop) -> Option<Payload> {
         let state = self.state.lock().await.take()?;
-        let is_needed = matches!(stop, Stop::Move | Stop::Probe) && self.failure.get().is_none();
+        let is_needed = stop.takes_state() && self.failure.get().is_none();
         // The application's destructor may panic.
         isolated(async { Ok(is_needed.then(|| (self.methods.pack)(state)).flatten()) }).await.ok()?
     }

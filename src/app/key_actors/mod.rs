@@ -27,8 +27,8 @@
 //! | `witness` | passes on the silent hosts when this node stops |
 //! | `hosting` | the application's switch and counters |
 //! | `report` | what operators see |
-//! | `mailbox` | the queue of one key's calls |
-//! | `instance` | one running actor of either sort |
+//! | `mailbox`, `queued_call` | the queue of one key's calls |
+//! | `instance`, `stop` | one running actor of either sort, and why it stops |
 //! | `method_instance` | one that is written as methods, and has a task only while it has calls |
 //! | `ractor_instance`, `observed` | one that is a ractor actor, and the record of what that does |
 //! | `idleness` | finds the idle instances |
@@ -55,10 +55,12 @@ mod mover;
 mod observed;
 mod payload;
 mod protocol;
+mod queued_call;
 mod ractor_instance;
 mod registration;
 mod report;
 mod route;
+mod stop;
 mod witness;
 
 pub use self::{

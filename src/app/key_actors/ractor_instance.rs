@@ -21,15 +21,16 @@ use tracing::Span;
 use super::{
     actor::Activation,
     behavior::RactorActors,
-    host::Host,
-    instance::{Calls, QueuedCall, Stop, now},
     intake::Answer,
     mailbox::Shift,
     observed::{Ending, Progress, Recorder, lock},
     payload::{Payload, PendingReply},
+    protocol::Protocol,
+    queued_call::{Calls, QueuedCall, now},
+    stop::Stop,
 };
 use crate::{
-    app::common::{deadlock::Task, meter::Activity, spans},
+    app::common::{Home, deadlock::Task, meter::Activity, spans},
     provider::BoxError,
     runtime::Shared,
 };
@@ -61,17 +62,17 @@ struct Delivery {
 
 impl RactorInstance {
     pub(super) async fn start(
-        host: &Host,
+        home: &Home,
+        protocol: &Protocol,
         actors: Arc<dyn RactorActors>,
         activation: Activation<Payload>,
         calls: Calls,
         activity: Arc<Activity>,
     ) -> Result<Arc<Self>, BoxError> {
-        let home = &host.home;
         let progress = watch::Sender::default();
-        let task = Task::new(&home.shared, &home.waits, host.protocol.task_id(&activation.key));
+        let task = Task::new(&home.shared, &home.waits, protocol.task_id(&activation.key));
         let ending = Arc::new(Mutex::new(Ending { state: None, is_over: false, dropped: 0 }));
-        let span = spans::actor(&Span::none(), host.protocol.name(), &activation.key);
+        let span = spans::actor(&Span::none(), protocol.name(), &activation.key);
         let shared = home.shared.clone();
         let recorder = Recorder { ending: ending.clone(), task, progress: progress.clone(), shared, activity, span };
         let (actor, ended) = match actors.spawn(recorder, activation, home.supervisor.clone()).await {
@@ -79,7 +80,7 @@ impl RactorInstance {
             spawned => spawned?,
         };
         let ended = ended.map(drop).boxed().shared();
-        let is_repeatable = host.protocol.is_repeatable();
+        let is_repeatable = protocol.is_repeatable();
         Ok(Arc::new(Self { actor, actors, ended, is_repeatable, progress, ending, calls: Arc::new(calls) }))
     }
 
@@ -95,7 +96,7 @@ impl RactorInstance {
             }
             // The next call is chosen only now, so that its caller still waits.
             let Some(call) = self.calls.pop(now(), &shift) else { return };
-            self.handle(&shared, call).await;
+            self.handle(&shared, *call).await;
             if !self.calls.continues(now(), &shift) {
                 return;
             }
@@ -167,7 +168,7 @@ impl RactorInstance {
         if stop != Stop::Probe {
             self.come_to_rest(limit / 6).await;
         }
-        if stop != Stop::Idle {
+        if stop.takes_state() {
             *memory = self.state().await;
         }
         self.drop_messages().await;

@@ -6,10 +6,10 @@ use super::{
     behavior::Behavior,
     driver::Driver,
     host::{Entry, Host},
-    instance::{QueuedCall, now},
     intake::notice,
     mailbox::Need,
     messages::{Claim, Offer, Order, Outcome, Release, Withdraw},
+    queued_call::{QueuedCall, now},
 };
 use crate::{
     app::common::{
@@ -91,7 +91,7 @@ impl Host {
         let answer = self.intake.admit(key, terms, size_bytes, responder)?;
         let weak_answer = answer.downgrade();
         let span = spans::handle(self.protocol.name(), key, &self.home.shared.context.name);
-        let call = QueuedCall { id: terms.id, request, answer, span };
+        let call = Box::new(QueuedCall { id: terms.id, request, answer, span });
         let pushed = self.with_entry(key, |entry| {
             if self.turns_calls_away(entry) {
                 // A new entry has to be removed again.
@@ -113,7 +113,7 @@ impl Host {
         });
         let (ticket, calls, work) = pushed.map_err(|call| call.answer.redirect()).ok()?;
         if let Some((instance, shift)) = work {
-            instance.work(self, shift);
+            self.start_worker(instance, shift);
         }
         Some(Box::new(move || {
             drop(calls.upgrade().and_then(|calls| calls.give_up(now(), ticket)));

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use datad_gossip::{
     ActorContext,
     CallError::{Handler, NotApplied},
-    actor,
+    actor, durable,
+    durable_actors::MemoryStore,
 };
 use futures::{FutureExt, future::join_all};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -144,6 +145,49 @@ async fn a_handler_does_not_run_in_the_task_of_its_caller() {
     // The call is given up before any other task has run.
     assert_eq!(tally.add(1).now_or_never(), None);
     assert_eq!(tally.add(0).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_handler_outlives_the_runtime_of_its_caller() {
+    let cluster = start(1, |node| node.in_memory::<Tally>().resource(closed_gate())).await;
+    let client = cluster.client(0);
+    let caller = client.clone();
+    let give_up = move || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            tokio::select! {
+                _ = Tally::at(&caller, &1).add_after_gate(1) => unreachable!("the gate is closed"),
+                () = until_busy(&caller, 1, 0) => {}
+            }
+        });
+    };
+    tokio::task::spawn_blocking(give_up).await.unwrap();
+    Tally::at(&client, &2).open_gate().await.unwrap();
+    assert_eq!(Tally::at(&client, &1).add(0).await, Ok(1));
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct DurableTally(u64);
+
+#[durable(name = "durable-tally", id = u64)]
+impl DurableTally {
+    async fn count(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_calls_of_one_task_keep_their_order_at_both_kinds_of_actors() {
+    let cluster = start(1, |node| node.in_memory::<Tally>().durable::<DurableTally>(MemoryStore::default())).await;
+    let tally = Tally::at(&cluster.client(0), &1);
+    let durable = DurableTally::at(&cluster.client(0), &1);
+    // A worker thread runs the task that it has spawned last before the others.
+    let calls = tokio::spawn(async move {
+        assert_eq!((tally.add(1).await, durable.count().await), (Ok(1), Ok(1)));
+        (join_all((0..10).map(|_| tally.add(1))).await, join_all((0..10).map(|_| durable.count())).await)
+    });
+    let in_order = Vec::from_iter((2..12).map(Ok));
+    assert_eq!(calls.await.unwrap(), (in_order.clone(), in_order));
 }
 
 #[tokio::test]
