@@ -155,7 +155,10 @@ async fn calls_beyond_the_limit_are_refused_until_others_are_cancelled() {
         .join()
         .await
         .unwrap();
-    let listeners = listen(&caller, &room, 200_000).await;
+    let mut listeners = listen(&caller, &room, 200_000).await;
+    // Each actor has a reserve beyond the limit.
+    listeners.extend((0..256).map(|_| ask(caller.clone(), 99, Request::Listen)));
+    eventually("the reserve is full", || async { room.listening.load(SeqCst) == listeners.len() }).await;
     let error = ask(caller.clone(), 99, Request::Post).await.unwrap_err();
     assert!(error.to_string().contains("the limit is 200000"), "{error}");
     drop(listeners);
