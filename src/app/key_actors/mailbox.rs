@@ -5,7 +5,7 @@
 //!
 //! Invariants, which `tests/interleavings` checks:
 //! - An open mailbox with calls has exactly one shift that can take them.
-//! - A call leaves the queue once: for a worker, or for whoever removes it.
+//! - A call leaves the queue once: a worker takes it, or it is cancelled, withdrawn or redirected.
 //! - A shift takes no call after its mailbox was closed, not even when that is open again.
 
 use std::{
