@@ -157,22 +157,16 @@ impl LogOutput {
         Ok(())
     }
 
-    /// Reads up to `count` commits, and fewer if they fill a page.
+    /// Reads up to `count` commits, and fewer if they are large.
     async fn read_commits(&mut self, count: usize) -> Result<()> {
         let ids = Vec::from_iter(self.ids.iter().copied().take(count));
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        for info in self.repo.infos(&ids).await? {
-            if bytes >= PAGE_BYTES_MAX as u64 {
-                break;
-            }
-            bytes += info.size;
-            batch.push(info);
+        if ids.is_empty() {
+            return Ok(());
         }
-        for (info, content) in batch.iter().zip(self.repo.contents(&batch).await?) {
-            self.commits.push_back(to_json(&parse_commit(info.id, &content)));
+        let contents = self.repo.some_contents(&ids).await?;
+        for (id, content) in self.ids.drain(..contents.len()).zip(contents) {
+            self.commits.push_back(to_json(&parse_commit(id, &content)));
         }
-        self.ids.drain(..batch.len());
         Ok(())
     }
 }

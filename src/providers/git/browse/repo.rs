@@ -111,9 +111,7 @@ impl Repo {
     /// Returns the types and sizes of objects that the mirror must have.
     pub(super) async fn infos(&self, ids: &[ObjectId]) -> Result<Vec<ObjectInfo>> {
         let infos = self.objects.infos(&self.requester.key_dir, ids).await?;
-        if let Some(heartbeat) = self.heartbeat() {
-            heartbeat.beat();
-        }
+        self.beat();
         infos.into_iter().zip(ids).map(|(info, id)| info.ok_or_else(|| unreadable(*id))).collect()
     }
 
@@ -123,12 +121,17 @@ impl Repo {
         self.objects.content(&self.requester.key_dir, id).await?.ok_or_else(|| unreadable(id))
     }
 
-    /// Reads several objects in one exchange with git. The caller limits their total size.
-    pub(super) async fn contents(&self, infos: &[ObjectInfo]) -> Result<Vec<Bytes>> {
-        infos.iter().try_for_each(check_size)?;
-        let ids = Vec::from_iter(infos.iter().map(|info| info.id));
-        let contents = self.objects.contents(&self.requester.key_dir, &ids).await?;
-        contents.into_iter().zip(ids).map(|(content, id)| content.ok_or_else(|| unreadable(id))).collect()
+    /// Reads the first of `ids`, and the following ones unless they are large.
+    pub(super) async fn some_contents(&self, ids: &[ObjectId]) -> Result<Vec<Bytes>> {
+        let objects = self.objects.read_some(&self.requester.key_dir, ids).await?;
+        self.beat();
+        let mut contents = Vec::with_capacity(objects.len());
+        for (object, id) in objects.into_iter().zip(ids) {
+            let object = object.ok_or_else(|| unreadable(*id))?;
+            check_size(&object.info)?;
+            contents.push(object.content.ok_or_else(|| unreadable(*id))?);
+        }
+        Ok(contents)
     }
 
     /// Returns the id in a header of a commit or a tag.
@@ -142,6 +145,12 @@ impl Repo {
 
     pub(super) async fn output(&self, command: Command) -> Result<Bytes> {
         self.runner.output(&self.requester, self.heartbeat(), command).await
+    }
+
+    fn beat(&self) {
+        if let Some(heartbeat) = self.heartbeat() {
+            heartbeat.beat();
+        }
     }
 
     fn heartbeat(&self) -> Option<&Heartbeat> {

@@ -101,11 +101,10 @@ impl Objects {
         Ok(object.content)
     }
 
-    /// Like [`Self::content`] for many objects, which it does not cache.
-    pub(crate) async fn contents(&self, folder: &Path, ids: &[ObjectId]) -> Result<Vec<Option<Bytes>>, ServeError> {
+    /// Reads the first of `ids`, and as many others as fit into one exchange with git. It does not cache them.
+    pub(crate) async fn read_some(&self, folder: &Path, ids: &[ObjectId]) -> Result<Vec<Option<Object>>, ServeError> {
         let names = Vec::from_iter(ids.iter().map(ToString::to_string));
-        let objects = self.pool.query(folder, Mode::Content, &names).await?;
-        Ok(objects.into_iter().map(|object| object?.content).collect())
+        self.pool.query(folder, Mode::Content, &names).await
     }
 
     /// Expands an unambiguous abbreviation of a commit id.

@@ -28,6 +28,8 @@ use crate::{provider::ServeError, providers::git::protocol::object::ObjectInfo};
 
 /// The largest object that is read into memory.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 16 << 20;
+/// An exchange reads no further object once it has this much content.
+const EXCHANGE_BYTES_MAX: u64 = 2 << 20;
 /// Processes are replaced after this time, because they keep deleted packs on disk.
 const LIFETIME: Duration = Duration::from_secs(60);
 /// Limits an exchange, including its time in the queue.
@@ -46,7 +48,7 @@ pub(crate) enum Mode {
 #[derive(Debug, Clone)]
 pub(crate) struct Object {
     pub(crate) info: ObjectInfo,
-    /// `None` with [`Mode::Info`].
+    /// `None` with [`Mode::Info`], and beyond [`OBJECT_BYTES_MAX`].
     pub(crate) content: Option<Bytes>,
 }
 
@@ -75,6 +77,8 @@ impl CatFilePool {
     }
 
     /// Looks up full or abbreviated ids. A missing or ambiguous one yields `None`. Cancel safe.
+    ///
+    /// With [`Mode::Content`], the result ends early after large objects, but has at least one.
     ///
     /// # Errors
     /// The pool is overloaded, or git cannot read the mirror.
@@ -120,7 +124,7 @@ impl CatFilePool {
 
     fn put_back(&self, process: CatFile, generation: u64) {
         let mut state = lock(&self.state);
-        if state.generation == generation && Instant::now() < process.expires {
+        if state.generation == generation && !process.has_unread_output && Instant::now() < process.expires {
             state.idle.push_back(process);
         }
         if state.idle.len() > self.idle_max {
@@ -149,6 +153,7 @@ impl CatFilePool {
             key_dir: key_dir.to_owned(),
             mode,
             expires,
+            has_unread_output: false,
             process,
             stdin: stdin.expect("`run` asks for it"),
             stdout: BufReader::new(stdout),
@@ -167,6 +172,7 @@ struct CatFile {
     key_dir: PathBuf,
     mode: Mode,
     expires: Instant,
+    has_unread_output: bool,
     process: Box<dyn Process>,
     stdin: Input,
     stdout: BufReader<Output>,
@@ -180,12 +186,24 @@ impl CatFile {
         let input: String = ids.iter().flat_map(|id| [id, "\n"]).collect();
         let read = async {
             let mut objects = Vec::with_capacity(ids.len());
-            for _ in ids {
-                objects.push(read_object(&mut self.stdout, self.mode).await?);
+            let mut bytes = 0;
+            while objects.len() < ids.len() && bytes < EXCHANGE_BYTES_MAX {
+                let object = read_object(&mut self.stdout, self.mode).await?;
+                if let Some(Object { info, .. }) = &object
+                    && self.mode == Mode::Content
+                {
+                    bytes += info.size;
+                }
+                objects.push(object);
             }
+            self.has_unread_output = objects.len() < ids.len() || bytes > OBJECT_BYTES_MAX;
             Ok(objects)
         };
-        tokio::try_join!(self.stdin.write_all(input.as_bytes()), read).map(|((), objects)| objects)
+        tokio::select! {
+            biased;
+            Err(error) = self.stdin.write_all(input.as_bytes()) => Err(error),
+            objects = read => objects,
+        }
     }
 
     async fn into_error(self, error: io::Error) -> ServeError {
@@ -203,11 +221,8 @@ async fn read_object(stdout: &mut BufReader<Output>, mode: Mode) -> io::Result<O
         return Ok(None);
     }
     let info = line.strip_suffix(b"\n").and_then(ObjectInfo::parse).ok_or(io::ErrorKind::InvalidData)?;
-    if mode == Mode::Info {
+    if mode == Mode::Info || info.size > OBJECT_BYTES_MAX {
         return Ok(Some(Object { info, content: None }));
-    }
-    if info.size > OBJECT_BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
     }
     // git writes the final newline only if the object was intact.
     let mut content = vec![0; info.size as usize + 1];
