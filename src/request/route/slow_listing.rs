@@ -3,10 +3,10 @@
 //! The listing of a large repository can take minutes on a slow link. Each request needs a check of its own, so a retry would not
 //! help. A check ends by itself when its origin falls silent, so one that runs is making progress.
 
-use std::time::Duration;
+use std::{future::ready, time::Duration};
 
-use futures::future::join_all;
-use tokio::time::{Instant, sleep_until, timeout};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::{
     core::{
@@ -19,8 +19,6 @@ use crate::{
     runtime::{Shared, validations::ValidationTerms},
 };
 
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Completes at `deadline`. For a listing, that moves to one request timeout after a check was last seen running. Cancel safe.
 pub(super) async fn until_deadline(shared: &Shared, key: &Key, terms: &ValidationTerms, deadline: &mut Instant) {
     let request_timeout = shared.context.config.request_timeout;
@@ -28,7 +26,9 @@ pub(super) async fn until_deadline(shared: &Shared, key: &Key, terms: &Validatio
     let mut long_wait = None;
     while terms.awaits == Awaits::Listing && Instant::now() + request_timeout / 2 < *deadline {
         sleep_until(*deadline - request_timeout / 2).await;
-        if !Box::pin(is_checked(shared, &(key.clone(), terms.scope.clone()))).await {
+        let subject = (key.clone(), terms.scope.clone());
+        // A busy holder has all of the remaining time to reply.
+        if timeout_at(*deadline, Box::pin(is_checked(shared, &subject, request_timeout / 2))).await != Ok(true) {
             break;
         }
         long_wait = long_wait.or_else(|| shared.routing.long_waits.try_acquire(key));
@@ -41,17 +41,17 @@ pub(super) async fn until_deadline(shared: &Shared, key: &Key, terms: &Validatio
 }
 
 /// Returns whether one of the holders that would validate `subject` is checking it.
-async fn is_checked(shared: &Shared, subject: &Subject) -> bool {
+async fn is_checked(shared: &Shared, subject: &Subject, timeout: Duration) -> bool {
     let holders = shared.lookup.holders_by_preference(&subject.0);
-    let replies = holders.iter().take(1 + FAILOVERS_MAX).map(|node| is_checked_by(shared, subject, node));
-    join_all(replies).await.contains(&true)
+    let replies = holders.iter().take(1 + FAILOVERS_MAX).map(|node| is_checked_by(shared, subject, node, timeout));
+    FuturesUnordered::from_iter(replies).any(ready).await
 }
 
-async fn is_checked_by(shared: &Shared, subject: &Subject, node: &NodeName) -> bool {
+async fn is_checked_by(shared: &Shared, subject: &Subject, node: &NodeName, timeout: Duration) -> bool {
     if *node == shared.context.name {
         return shared.routing.validations.checks.is_running(subject);
     }
     let (key, scope) = subject.clone();
-    let reply = async { shared.peers.peer(node).await?.call(IsChecking { key, scope }, QUERY_TIMEOUT).await };
-    matches!(timeout(QUERY_TIMEOUT, reply).await, Ok(Ok(true)))
+    let Ok(peer) = shared.peers.peer(node).await else { return false };
+    matches!(peer.call(IsChecking { key, scope }, timeout).await, Ok(true))
 }
