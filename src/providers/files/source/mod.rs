@@ -20,9 +20,11 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::FutureExt;
+use tokio::time::sleep;
 use url::Url;
 
 use self::{directory::Directory, prefix::Prefix, store::Store, web::Web};
@@ -46,6 +48,9 @@ use crate::{
     },
     util::body::restarting,
 };
+
+/// After this time, `Last-Modified` differs at an origin that sends the current time.
+const DATE_RESOLUTION: Duration = Duration::from_secs(1);
 
 /// A source of objects. Each method fails with [`UpdateError::NotFound`] only if the source definitely lacks the object.
 #[derive(Clone)]
@@ -181,8 +186,8 @@ impl Source {
 
     /// Makes a download resume after an interruption.
     fn resumable(&self, path: &Key, content: Content) -> Content {
-        let etag = content.metadata.validator.clone();
-        if !etag.starts_with('"') {
+        let metadata = content.metadata.clone();
+        if !metadata.validator.starts_with('"') {
             return self.restartable(path, content);
         }
         let source = self.clone();
@@ -191,8 +196,16 @@ impl Source {
         let rest = move |offset| {
             let source = source.clone();
             let path = path.clone();
-            let etag = etag.clone();
-            async move { source.read_from(&path, offset, &etag).await.map(|rest| rest.bytes) }.boxed()
+            let metadata = metadata.clone();
+            async move {
+                match source.read_from(&path, offset, &metadata.validator).await {
+                    Err(UpdateError::NotFound) if !source.has_replaced(&path, &metadata).await => {
+                        Err(UpdateError::Unavailable(format!("the origin gives {path} another ETag each time")))
+                    }
+                    rest => rest.map(|rest| rest.bytes),
+                }
+            }
+            .boxed()
         };
         Content { bytes: resumable(name, content.bytes, rest), ..content }
     }
@@ -202,34 +215,42 @@ impl Source {
         let Self::Web(web) = self.clone() else { return content };
         let path = path.clone();
         let metadata = content.metadata.clone();
-        let again = move || {
+        let after_error = {
+            let web = web.clone();
+            let path = path.clone();
+            let metadata = metadata.clone();
+            async move { Some(web.read(&path).await.ok().filter(|again| again.metadata == metadata)?.bytes) }
+        };
+        let bytes = hedge::stream(content.bytes, move |delivered: &Prefix| {
+            let delivered = delivered.clone();
             let web = web.clone();
             let path = path.clone();
             let metadata = metadata.clone();
             async move {
                 match web.read(&path).await {
-                    Ok(again) if again.metadata == metadata => Some(Rest::Bytes(again.bytes)),
-                    Ok(_) | Err(UpdateError::NotFound) => Some(Rest::Replaced),
+                    Ok(again) if again.metadata == metadata => delivered.strip_from(again.bytes).await.map(Rest::Bytes),
+                    Ok(_) | Err(UpdateError::NotFound) => {
+                        Self::Web(web).has_replaced(&path, &metadata).await.then_some(Rest::Replaced)
+                    }
                     Err(_) => None,
-                }
-            }
-        };
-        let after_error = again().map(|whole| match whole? {
-            Rest::Bytes(bytes) => Some(bytes),
-            Rest::Replaced => None,
-        });
-        let bytes = hedge::stream(content.bytes, move |delivered: &Prefix| {
-            let delivered = delivered.clone();
-            let whole = again();
-            async move {
-                match whole.await? {
-                    Rest::Bytes(bytes) => delivered.strip_from(bytes).await.map(Rest::Bytes),
-                    Rest::Replaced => Some(Rest::Replaced),
                 }
             }
             .boxed()
         });
         Content { bytes: restarting(bytes, after_error.boxed(), 0), ..content }
+    }
+
+    /// Returns whether another version has replaced `old`, or none. That takes two equal responses, because some origins
+    /// generate a new `ETag` or date for each request.
+    async fn has_replaced(&self, path: &Key, old: &Metadata) -> bool {
+        let current = async || match Box::pin(self.read(path)).await {
+            Ok(content) => Some(Some(content.metadata)),
+            Err(UpdateError::NotFound) => Some(None),
+            Err(_) => None,
+        };
+        let Some(first) = current().await.filter(|first| first.as_ref() != Some(old)) else { return false };
+        sleep(DATE_RESOLUTION).await;
+        current().await == Some(first)
     }
 
     async fn read_from(&self, path: &Key, offset: u64, etag: &str) -> Result<Content, UpdateError> {

@@ -34,6 +34,8 @@ enum Reply {
     OtherBytes,
     /// Another version, or for a condition the status 412.
     Replaced,
+    /// The same content under a tag that no other response has.
+    Retagged,
 }
 
 const REPLACEMENT: &str = "a new version";
@@ -107,6 +109,10 @@ impl Origin {
             }
             Reply::Refuses(status) => return response(status, &[], ""),
             Reply::OtherBytes => noise(2, size).into(),
+            Reply::Retagged => {
+                let tag = format!("\"request {}\"", self.ranges().len());
+                return response(200, &[("etag", &tag)], self.content.clone());
+            }
             Reply::Replaced if bounds.is_some() => return response(412, &[], ""),
             Reply::Replaced => return response(200, &[("etag", "\"2\"")], REPLACEMENT),
         };
@@ -141,7 +147,7 @@ async fn a_download_that_stalls_once_ends_after_20_s() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_download_starts_over_if_its_second_attempt_finds_a_new_version() {
     for offers in [Offers::Ranges, Offers::TagOnly, Offers::Nothing] {
-        let replies = [Reply::PausesInBody(HANG), Reply::Replaced, Reply::Replaced, Reply::Replaced];
+        let replies = [[Reply::PausesInBody(HANG)].as_slice(), &[Reply::Replaced; 5]].concat();
         let origin = Origin::new(3 * SENT, offers, &replies);
         let cluster = Nodes::start(1, &origin.router(), "files=URL").await;
         let began = Instant::now();
@@ -150,13 +156,21 @@ async fn a_stalled_download_starts_over_if_its_second_attempt_finds_a_new_versio
             cluster.nodes[0].begin(request).await.into_body().collect().await.map(|body| body.to_bytes())
         };
         let late = async {
-            sleep(Duration::from_secs(21)).await;
+            sleep(Duration::from_secs(22)).await;
             let found = get(&cluster.nodes[0], "/files/a").await;
             (found.body, began.elapsed().as_secs())
         };
         let (early, late) = tokio::join!(early, late);
         assert!(early.is_err(), "{offers:?}: the client of the old version got {early:?}");
-        assert_eq!(late, (REPLACEMENT.into(), 21), "{offers:?}, by the paused clock");
+        assert_eq!(late, (REPLACEMENT.into(), 22), "{offers:?}, by the paused clock");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_download_goes_on_at_an_origin_whose_tag_differs_for_each_request() {
+    for offers in [Offers::TagOnly, Offers::Nothing] {
+        let replies = [[Reply::PausesInBody(30)].as_slice(), &[Reply::Retagged; 5]].concat();
+        assert_eq!(Origin::new(3 * SENT, offers, &replies).serve_all(1).await, 30, "{offers:?}");
     }
 }
 
