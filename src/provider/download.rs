@@ -8,7 +8,8 @@ use tokio::time::Instant;
 /// A download whose first bytes have arrived. It is a wire type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RunningDownload {
-    pub(crate) content_type: String,
+    /// `None` if the key is still queued. Its response is then unknown, and the times are those of the downloads ahead of it.
+    pub(crate) content_type: Option<String>,
     age_ms: u64,
     idle_ms: u64,
     since_failure_ms: Option<u64>,
@@ -23,8 +24,17 @@ impl RunningDownload {
     pub(crate) const LONG: Duration = Duration::from_secs(10);
 
     pub(crate) fn new(content_type: String, age: Duration, idle: Duration, since_failure: Option<Duration>) -> Self {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        Self { content_type, age_ms: millis(age), idle_ms: millis(idle), since_failure_ms: since_failure.map(millis) }
+        Self {
+            content_type: Some(content_type),
+            age_ms: millis(age),
+            idle_ms: millis(idle),
+            since_failure_ms: since_failure.map(millis),
+        }
+    }
+
+    /// Describes the downloads that a key is queued behind.
+    pub(crate) fn ahead(idle: Duration) -> Self {
+        Self { content_type: None, age_ms: 0, idle_ms: millis(idle), since_failure_ms: None }
     }
 
     /// Returns the time since the origin's headers.
@@ -41,4 +51,8 @@ impl RunningDownload {
     pub(crate) fn since_failure(&self) -> Option<Duration> {
         self.since_failure_ms.map(Duration::from_millis)
     }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

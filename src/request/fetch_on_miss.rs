@@ -237,7 +237,7 @@ fn no_node_keeps_keys(shared: &Shared) -> bool {
 }
 
 /// Returns the node that is fetching the key already, else the leader.
-pub(super) fn whom_to_ask(shared: &Arc<Shared>, key: &Key) -> Option<NodeName> {
+pub(super) fn whom_to_ask(shared: &Shared, key: &Key) -> Option<NodeName> {
     fetching(shared, key).or_else(|| shared.lookup.leader(key))
 }
 

@@ -41,7 +41,7 @@ use crate::{
         correct_claim::correct_claim,
         derived,
         direct_call::DirectCall,
-        export_batch, failover,
+        download_state, export_batch, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         partial, pass_on, serve_peer, suspicion, validate_here, zone_reads,
@@ -144,7 +144,7 @@ impl PeerService for PeerServer {
             Call::FreeSpace(_) => Reply::FreeSpace(shared.disk.watermarks().free()),
             Call::Copy(calls::KeepCopy { key }) => calls::KeepCopy::respond(copy(shared, key).await),
             Call::Progress(call) => Reply::Progress(shared.routing.running_updates.progress(&call.key)),
-            Call::DownloadState(call) => Reply::Download(shared.routing.running_updates.download(&call.key)),
+            Call::DownloadState(call) => Reply::Download(download_state::find_here(shared, &call.key).await),
             Call::IsChecking(calls::IsChecking { key, scope }) => {
                 Reply::IsChecking(shared.routing.validations.checks.is_running(&(key, scope)))
             }

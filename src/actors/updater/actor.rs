@@ -115,6 +115,9 @@ impl State {
             Request::Lend { key } => self.lend(&key),
             Request::Reclaim { key, reply } => self.reclaim(&key, reply),
             Request::LacksSpace { key } => self.lacks_space(&key),
+            Request::IdleAhead { key, reply } => {
+                let _ = reply.send(self.idle_ahead(&key));
+            }
             Request::Queues(reply) => {
                 let backlog = self.flights.backlog(self.parts.context.uptime());
                 let _ =

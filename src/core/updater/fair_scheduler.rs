@@ -188,6 +188,11 @@ impl FairScheduler {
         self.run(key).map_or(Duration::ZERO, |run| now.saturating_sub(run.moved))
     }
 
+    /// Returns when a running update of `origin` has last made progress.
+    pub(super) fn last_progress(&self, origin: &Origin) -> Option<Duration> {
+        self.queues.get(origin)?.running.values().map(|run| run.moved).max()
+    }
+
     /// Records how the origin treated the running `key`. Returns whether it was probably refused because of this node's
     /// concurrency.
     pub(crate) fn record(&mut self, now: Duration, key: &Key, signal: Signal) -> bool {

@@ -135,6 +135,12 @@ impl Lanes {
         self.keys.remove(key);
     }
 
+    /// Returns how long all running updates of `origin` have been idle, if it has any.
+    pub(crate) fn idle_time(&self, now: Duration, origin: &Origin) -> Option<Duration> {
+        let last_progress = self.lanes.iter().filter_map(|lane| lane.scheduler.last_progress(origin)).max()?;
+        Some(now.saturating_sub(last_progress))
+    }
+
     /// Returns the updates to preempt, at most one in each lane.
     pub(crate) fn to_preempt(&self, now: Duration) -> Vec<Key> {
         self.lanes.iter().filter_map(|lane| lane.scheduler.to_preempt(now)).cloned().collect()

@@ -336,7 +336,7 @@ fn the_wire_form_of_downloads_is_pinned() {
     let millis = std::time::Duration::from_millis;
     let download = RunningDownload::new("t".to_owned(), millis(7), millis(2), Some(millis(9)));
     pinned(&StreamHeader::Call(super::calls::DownloadState { key: Key::new("k").unwrap() }.into()), "0134016b");
-    pinned(&Reply::Download(Some(download)), "2601017407020109");
+    pinned(&Reply::Download(Some(download)), "260101017407020109");
     let is_checking = super::calls::IsChecking { key: Key::new("k").unwrap(), scope: crate::provider::Scope::all() };
     pinned(&StreamHeader::Call(is_checking.into()), "0135016b0100");
     pinned(&Reply::IsChecking(true), "2701");

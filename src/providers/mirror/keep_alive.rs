@@ -16,6 +16,7 @@
 //! - What follows the spaces is the body of an ordinary response, under the deny rules of that moment.
 //! - A response that has begun cannot be marked as stale or become an error, so it is aborted instead. The retry gets the held index.
 //! - A silent origin begins no response, so its clients get the held index with their first attempt.
+//! - A request that is queued behind other downloads waits while those make progress. It begins no response: the index may not exist.
 //!
 //! A lower tier is a client like any other. It sees a slow download, and so keeps its own clients waiting.
 
@@ -99,7 +100,8 @@ fn decide(facts: Facts, download: &RunningDownload) -> Step {
     // The origin may have taken its time for the headers, too.
     let is_long = facts.waited.max(download.age()) >= RunningDownload::LONG;
     let may_fall_back = facts.timeout.is_some_and(|timeout| facts.waited <= timeout + INTERVAL);
-    if facts.stage == Stage::MayBegin && is_long && !may_fall_back { Step::Begin } else { Step::Extend }
+    let may_begin = facts.stage == Stage::MayBegin && download.content_type.is_some();
+    if may_begin && is_long && !may_fall_back { Step::Begin } else { Step::Extend }
 }
 
 /// The end of a wait.
@@ -215,7 +217,8 @@ impl Exchange<'_> {
                     Step::GiveUp => seen.is_extended = false,
                     Step::ServeHeld => return,
                     Step::Begin => {
-                        seen.content_type = seen.content_type.take().or(header_value(&download.content_type).ok());
+                        let announced = download.content_type.as_ref().and_then(|text| header_value(text).ok());
+                        seen.content_type = seen.content_type.take().or(announced);
                         seen.head_start = download.age().saturating_sub(facts.waited);
                         watch.due.notify_one();
                     }
@@ -332,6 +335,12 @@ mod tests {
         for stage in [Stage::Unpadded, Stage::Begun] {
             assert_eq!(decide(Facts { stage, ..WAITING }, &download(10, 0, None)), Step::Extend);
         }
+    }
+
+    #[test]
+    fn a_queued_request_waits_without_a_response_while_the_downloads_ahead_make_progress() {
+        assert_eq!(decide(WAITING, &RunningDownload::ahead(seconds(0))), Step::Extend);
+        assert_eq!(decide(WAITING, &RunningDownload::ahead(seconds(20))), Step::GiveUp);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Requests to the updater pool.
 
+use std::time::Duration;
+
 use tokio::sync::{oneshot, watch};
 use tracing::Span;
 
@@ -36,6 +38,8 @@ pub(crate) enum Request {
     Reclaim { key: Key, reply: oneshot::Sender<()> },
     /// The running update of this repository lacks space. The callers that can read from the origin stop waiting for it.
     LacksSpace { key: Key },
+    /// Asks how long the updates ahead of this key have been idle, if it is queued.
+    IdleAhead { key: Key, reply: oneshot::Sender<Option<Duration>> },
     /// Asks for the queued and the running work.
     Queues(oneshot::Sender<Queues>),
 }
@@ -191,6 +195,11 @@ impl Mailbox<Request> {
     /// Reports that the running update of a repository lacks space.
     pub(crate) fn lacks_space(&self, key: Key) {
         let _ = self.send(Request::LacksSpace { key });
+    }
+
+    /// Returns how long the updates ahead of `key` have been idle, if it is queued.
+    pub(crate) async fn idle_ahead(&self, key: Key) -> Result<Option<Duration>, Gone> {
+        self.ask(|reply| Request::IdleAhead { key, reply }).await
     }
 
     /// Returns the queued and the running work.

@@ -123,6 +123,13 @@ impl State {
         }
     }
 
+    /// Returns how long the updates that keep the queued `key` waiting have been idle.
+    pub(super) fn idle_ahead(&self, key: &Key) -> Option<Duration> {
+        self.flights.waiting(key)?;
+        let origin = self.parts.context.provider.as_ref()?.origin_of(key);
+        self.lanes.idle_time(self.parts.context.uptime(), &Some(origin))
+    }
+
     /// Frees the slot of a job that waits for another key.
     pub(super) fn lend(&mut self, key: &Key) {
         let Some(job) = self.running.get_mut(key) else { return };

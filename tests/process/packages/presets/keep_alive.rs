@@ -203,6 +203,27 @@ async fn read_patiently(node: &Node, path: &str, headers: &[(&str, &str)]) -> Re
 
 #[tokio::test(start_paused = true)]
 #[ignore = "tests/long mirrors"]
+async fn indexes_that_are_queued_behind_slow_ones_outlast_the_request_timeout() {
+    let origin = Origin::start().await;
+    let cluster = origin.cluster(2, "npm=URL", |config| (config.lanes, config.updaters) = (false, 1)).await;
+    origin.publish(&["2.0.0"], Pace::of(40));
+    let paths = Vec::from_iter((0..6).map(|number| format!("/npm/p{number}")));
+    for path in &paths {
+        let index = json!({ "readme": "x".repeat(40), "versions": { "2.0.0": { "dist": { "tarball": "/p.tgz" } } } });
+        origin.registry.put(&path["/npm".len()..], index.to_string());
+    }
+    let slow = join_all(paths.iter().map(|path| read_patiently(&cluster.nodes[0], path, &[])));
+    let absent = async {
+        sleep(Duration::from_secs(2)).await;
+        read_patiently(&cluster.nodes[0], "/npm/absent", &[]).await
+    };
+    let (slow, absent) = tokio::join!(slow, absent);
+    slow.iter().for_each(Received::assert_is_new);
+    assert_eq!(absent.status, 404, "{absent:?}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "tests/long mirrors"]
 async fn clients_at_every_node_get_a_changed_or_cold_index_that_takes_75_s() {
     let origin = Origin::start().await;
     let cluster = origin.cluster(3, MIRRORS, |_| {}).await;
