@@ -8,8 +8,8 @@
 //! cargo run --release --manifest-path benches/calls/Cargo.toml -- join      # see join.rs
 //! ```
 //!
-//! The systems run in turn, and the table shows the median of all rounds. A second argument keeps only the systems whose names
-//! contain it, for a profile. They differ in these ways:
+//! The systems run in turn, and the table shows the median of all rounds. For a profile, a second argument keeps only the systems
+//! whose names contain it, and a third does the same for the loads. The systems differ in these ways:
 //!
 //! - **Encryption.** Calls of datad-gossip and of the multiplexer are encrypted (QUIC with TLS 1.3). Those of `ractor_cluster` are
 //!   plain TCP, its default.
@@ -37,6 +37,7 @@ use tokio::{
 };
 
 const ACTORS: usize = 1_000;
+const LARGE_BYTES: usize = 1 << 20;
 const ROUNDS: usize = 5;
 const TURN: Duration = Duration::from_secs(1);
 /// The levels of concurrency.
@@ -53,6 +54,21 @@ enum Load {
     Text(String),
     Bytes(Bytes),
     Items(Vec<Item>),
+    /// Asks for a reply of [`LARGE_BYTES`], which is beyond the limit of a request.
+    Large(Form),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+enum Form {
+    Text,
+    Bytes,
+    Structs,
+}
+
+/// Which rows of a table to measure.
+struct Filter {
+    system: String,
+    load: String,
 }
 
 /// It has about 50 bytes in JSON.
@@ -115,20 +131,26 @@ fn number_and_text() -> Vec<(String, Load)> {
     vec![("a number".to_owned(), Load::Number(u64::MAX)), ("4 KiB".to_owned(), Load::Text("x".repeat(4096)))]
 }
 
-/// The largest loads are just within the limit of a request.
+fn items(bytes: usize) -> Vec<Item> {
+    (0..bytes as u64 / 50).map(|id| Item { id, name: format!("product {id}"), price: id as f64 / 4.0 }).collect()
+}
+
+/// The largest echoes are just within the limit of a request.
 fn loads_of_all_sizes() -> Vec<(String, Load)> {
     let mut loads = Vec::new();
     for (name, size) in [("100 B", 100), ("10 KiB", 10 << 10), ("200 KiB", 200 << 10)] {
-        let item = |id| Item { id, name: format!("product {id}"), price: id as f64 / 4.0 };
         loads.push((format!("{name} of text"), Load::Text("x".repeat(size))));
         loads.push((format!("{name} of bytes"), Load::Bytes((0..size).map(|place| place as u8).collect())));
-        loads.push((format!("{name} of structs"), Load::Items((0..size as u64 / 50).map(item).collect())));
+        loads.push((format!("{name} of structs"), Load::Items(items(size))));
+    }
+    for (name, form) in [("text", Form::Text), ("bytes", Form::Bytes), ("structs", Form::Structs)] {
+        loads.push((format!("a reply with 1 MiB of {name}"), Load::Large(form)));
     }
     loads
 }
 
-async fn compare(mut ways: Vec<Way>, only: &str, loads: Vec<(String, Load)>) -> anyhow::Result<()> {
-    ways.retain(|way| way.name.contains(only));
+async fn compare(mut ways: Vec<Way>, only: &Filter, loads: Vec<(String, Load)>) -> anyhow::Result<()> {
+    ways.retain(|way| way.name.contains(&only.system));
     for way in &ways {
         for actor in 0..ACTORS {
             found(async || (way.call)(actor, Load::Number(0)).await.ok()).await?;
@@ -137,6 +159,10 @@ async fn compare(mut ways: Vec<Way>, only: &str, loads: Vec<(String, Load)>) -> 
     println!("{}", table::HEAD);
     for (sent, load) in loads {
         for at_once in AT_ONCE {
+            let name = format!("{sent}, {at_once} at once");
+            if !name.contains(&only.load) {
+                continue;
+            }
             let mut rounds = Vec::new();
             for _ in 0..ROUNDS {
                 let mut round = Vec::new();
@@ -145,13 +171,13 @@ async fn compare(mut ways: Vec<Way>, only: &str, loads: Vec<(String, Load)>) -> 
                 }
                 rounds.push(round);
             }
-            table::print(&format!("{sent}, {at_once} at once"), &ways, &rounds);
+            table::print(&name, &ways, &rounds);
         }
     }
     Ok(())
 }
 
-async fn compare_remote(only: &str) -> anyhow::Result<()> {
+async fn compare_remote(only: &Filter) -> anyhow::Result<()> {
     let (_datad, address) = start("datad-gossip").await?;
     let mut ways = through_datad::connect(&address).await?;
     let (_ractor, address) = start("ractor_cluster").await?;
@@ -161,13 +187,13 @@ async fn compare_remote(only: &str) -> anyhow::Result<()> {
     compare(ways, only, number_and_text()).await
 }
 
-async fn compare_local(only: &str) -> anyhow::Result<()> {
+async fn compare_local(only: &Filter) -> anyhow::Result<()> {
     let (_node, mut ways) = through_datad::local().await?;
     ways.push(through_ractor::local().await?);
     compare(ways, only, number_and_text()).await
 }
 
-async fn compare_sizes(only: &str) -> anyhow::Result<()> {
+async fn compare_sizes(only: &Filter) -> anyhow::Result<()> {
     let (_datad, address) = start("datad-gossip").await?;
     compare(through_datad::connect(&address).await?, only, loads_of_all_sizes()).await
 }
@@ -177,13 +203,14 @@ async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let command = arguments.next().unwrap_or_default();
     let name = arguments.next().unwrap_or_default();
+    let only = &Filter { system: name.clone(), load: arguments.next().unwrap_or_default() };
     match (command.as_str(), name.as_str()) {
         ("answer", "datad-gossip") => through_datad::answer().await,
         ("answer", "ractor_cluster") => through_ractor::answer().await,
         ("answer", "floor") => floor::answer().await,
-        ("remote", only) => compare_remote(only).await,
-        ("local", only) => compare_local(only).await,
-        ("sizes", only) => compare_sizes(only).await,
+        ("remote", _) => compare_remote(only).await,
+        ("local", _) => compare_local(only).await,
+        ("sizes", _) => compare_sizes(only).await,
         ("join", _) => join::measure().await,
         _ => bail!("name one of `remote`, `local`, `sizes` and `join`"),
     }

@@ -1,15 +1,17 @@
 //! Calls to actors in memory and to durable ones, from another process or from their own node.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::LazyLock};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use datad_gossip::{
     Client, ClusterKey, Credentials, Node, actor, config::NodeConfig, durable, durable_actors::MemoryStore,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, Load, Way, answer_at};
+use crate::{Form, Item, LARGE_BYTES, Load, Way, answer_at, items};
+
+static LARGE_ITEMS: LazyLock<Vec<Item>> = LazyLock::new(|| items(LARGE_BYTES));
 
 /// Writes a type that counts its calls and echoes their loads, and a function that returns the way to it.
 macro_rules! echo {
@@ -40,6 +42,21 @@ macro_rules! echo {
                 self.calls += 1;
                 items
             }
+
+            async fn large_text(&mut self) -> String {
+                self.calls += 1;
+                "x".repeat(LARGE_BYTES)
+            }
+
+            async fn large_bytes(&mut self) -> Bytes {
+                self.calls += 1;
+                vec![1; LARGE_BYTES].into()
+            }
+
+            async fn large_items(&mut self) -> Vec<Item> {
+                self.calls += 1;
+                LARGE_ITEMS.clone()
+            }
         }
 
         fn $way(client: Client) -> Way {
@@ -51,6 +68,15 @@ macro_rules! echo {
                         Load::Text(text) => Load::Text(echo.text(text).await?),
                         Load::Bytes(bytes) => Load::Bytes(echo.bytes(bytes).await?),
                         Load::Items(items) => Load::Items(echo.items(items).await?),
+                        Load::Large(form) => {
+                            let is_whole = match form {
+                                Form::Text => echo.large_text().await?.len() == LARGE_BYTES,
+                                Form::Bytes => echo.large_bytes().await?.len() == LARGE_BYTES,
+                                Form::Structs => echo.large_items().await? == *LARGE_ITEMS,
+                            };
+                            ensure!(is_whole, "it got back something else");
+                            load
+                        }
                     })
                 }
             })

@@ -91,7 +91,7 @@ fn way(name: &'static str, actors: Vec<ActorRef<Order>>) -> Way {
                     Load::Number(replied(actor.call(|reply| Order::Number(number, reply), None).await?)?)
                 }
                 Load::Text(text) => Load::Text(replied(actor.call(|reply| Order::Text(text, reply), None).await?)?),
-                Load::Bytes(_) | Load::Items(_) => bail!("ractor gets only numbers and texts"),
+                Load::Bytes(_) | Load::Items(_) | Load::Large(_) => bail!("ractor gets only numbers and texts"),
             })
         }
     })
