@@ -52,6 +52,14 @@ impl Net {
         matches!(slots.get(&address), Some(ConnectionState::Up(peer)) if peer.is_open())
     }
 
+    /// Returns the connection with the node at `address`, which may have closed.
+    pub(crate) fn last_connection(&self, address: SocketAddr) -> Option<Arc<Peer>> {
+        match self.slots.lock().expect("no panic under this lock").get(&address) {
+            Some(ConnectionState::Up(peer)) => Some(peer.clone()),
+            _ => None,
+        }
+    }
+
     /// Returns whether this node has dialled `address`, so far without success.
     pub(crate) fn has_dialled(&self, address: SocketAddr) -> bool {
         let slots = self.slots.lock().expect("no panic under this lock");

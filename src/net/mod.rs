@@ -26,6 +26,7 @@
 //!   would leak its task.
 
 mod address;
+mod batching;
 mod catch_up;
 mod certificates;
 mod congestion;

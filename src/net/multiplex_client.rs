@@ -10,6 +10,7 @@ use std::{
     collections::VecDeque,
     fmt,
     sync::{Arc, Mutex, MutexGuard},
+    task::Waker,
     time::Duration,
 };
 
@@ -17,9 +18,10 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use futures::future::try_join;
 use hashbrown::HashMap;
-use tokio::{sync::Notify, time::timeout};
+use tokio::time::timeout;
 
 use super::{
+    batching::{Batching, is_frame_full, start_together},
     errors::CallError,
     graceful_close::has_answered_all,
     headers::HeaderList,
@@ -34,8 +36,6 @@ use crate::{
     util::codec::{self, CodecError, FRAME_BYTES_MAX},
 };
 
-/// A frame takes no further call beyond this size.
-const BATCH_BYTES: usize = 64 << 10;
 /// While calls wait, a frame is sent this often. Its acknowledgement ends QUIC's backoff after an outage.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const REPLY_BYTES_MAX: usize = 2 * value::BYTES_MAX;
@@ -44,7 +44,7 @@ const REPLY_BYTES_MAX: usize = 2 * value::BYTES_MAX;
 pub(super) struct Multiplexer {
     streams: Streams,
     state: Mutex<State>,
-    queued: Notify,
+    batching: Batching,
 }
 
 /// How many streams carry the replies.
@@ -91,7 +91,7 @@ enum End {
 
 impl Multiplexer {
     pub(super) fn new(streams: Streams) -> Arc<Self> {
-        Arc::new(Self { streams, state: Mutex::default(), queued: Notify::new() })
+        Arc::new(Self { streams, state: Mutex::default(), batching: Batching::default() })
     }
 
     /// Starts a call. `trace` has its trace context, if it has one. After [`CallError::Refused`], the call was not handled.
@@ -109,11 +109,9 @@ impl Multiplexer {
         let command = if trace.is_empty() { Command::Start(id, call) } else { Command::StartTraced(id, call, trace) };
         state.commands.push_back(command);
         let had_stream = std::mem::replace(&mut state.has_stream, true);
-        let is_first = state.commands.len() == 1;
+        let count = state.commands.len();
         drop(state);
-        if is_first {
-            self.queued.notify_one();
-        }
+        self.batching.note_queued(count);
         if !had_stream {
             tokio::spawn(self.clone().run(connection.clone()));
         }
@@ -125,8 +123,12 @@ impl Multiplexer {
         let mut state = self.state();
         if state.waiting.remove(&id).is_some() && id <= state.last_sent {
             state.commands.push_back(Command::Cancel(id));
-            self.queued.notify_one();
+            self.batching.note_queued(state.commands.len());
         }
+    }
+
+    pub(super) fn has_stream(&self) -> bool {
+        self.state().has_stream
     }
 
     pub(super) fn has_calls(&self) -> bool {
@@ -174,10 +176,8 @@ impl Multiplexer {
     async fn read(&self, lane: Lane, mut recv: quinn::RecvStream) -> Result<(), CodecError> {
         while let Some(parts) = codec::read_frame::<Vec<(CallId, Part)>>(&mut recv, FRAME_BYTES_MAX).await? {
             let arrived = self.state().receive(lane, parts)?;
-            // A caller that wakes up may need the lock at once.
-            for (inbox, part) in arrived {
-                inbox.put(part);
-            }
+            let callers = arrived.into_iter().filter_map(|(inbox, part)| inbox.put_silently(part));
+            start_together(callers.collect(), Waker::wake);
             tokio::task::coop::consume_budget().await;
         }
         Ok(())
@@ -188,10 +188,9 @@ impl Multiplexer {
         loop {
             let batch = self.state().take_batch();
             if batch.is_empty() {
-                if timeout(PROBE_INTERVAL, self.queued.notified()).await.is_ok() {
+                if timeout(PROBE_INTERVAL, self.batching.until_started()).await.is_ok() {
                     if self.state().has_several_callers() {
-                        // Other tasks that are ready may add their calls.
-                        tokio::task::yield_now().await;
+                        self.batching.until_complete().await;
                     }
                     continue;
                 }
@@ -230,7 +229,7 @@ impl State {
     fn take_batch(&mut self) -> Vec<Command> {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        while bytes < BATCH_BYTES
+        while !is_frame_full(batch.len(), bytes)
             && let Some(command) = self.commands.pop_front()
         {
             if let Command::Start(id, call) | Command::StartTraced(id, call, _) = &command {
@@ -240,7 +239,6 @@ impl State {
                 self.last_sent = *id;
                 bytes += call.path.len() + call.key.as_str().len() + call.body.len();
             }
-            bytes += size_of::<CallId>();
             batch.push(command);
         }
         batch

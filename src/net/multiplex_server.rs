@@ -18,22 +18,24 @@ use tokio::sync::Notify;
 use tracing::Span;
 
 use super::{
+    batching::{Batching, is_frame_full, start_together},
     errors::code,
     headers,
     multiplex_pair::PIECE_BYTES,
     peer::Peer,
     peer_service::{PeerService, StartedCall},
-    wire::multiplex::{CallId, Command, PairId, Part, ServiceCall},
+    wire::multiplex::{CallId, Command, PairId, Part, ReceivedCall},
 };
 use crate::{
     provider::{ReplyPart, ReplySink, ReturnAddress},
     util::{
         codec::{self, CodecError, FRAME_BYTES_MAX},
+        deferred_task::DeferredTask,
         trace,
     },
 };
 
-/// The most parts in a frame. While so many wait for the next one, no further calls are read.
+/// While so many parts wait for a frame, no further calls are read.
 const PARTS_MAX: usize = 128;
 
 /// The calls of one stream. Only its own task uses this.
@@ -58,7 +60,7 @@ struct Outgoing {
 #[derive(Default)]
 struct ReplyQueue {
     parts: Mutex<VecDeque<(CallId, Part)>>,
-    added: Notify,
+    batching: Batching,
     taken: Notify,
 }
 
@@ -104,9 +106,9 @@ pub(super) async fn answer(
     };
     tokio::select! {
         biased;
+        written = calls.write_all(&mut streams) => written?,
         // The peer ends its side when it waits for nothing.
         Some(ended) = read => ended?,
-        written = calls.write_all(&mut streams) => written?,
     }
     handling.acknowledged();
     Ok(())
@@ -119,16 +121,18 @@ impl Calls {
         peer: &Peer,
         mut recv: quinn::RecvStream,
     ) -> Result<(), CodecError> {
-        while let Some(commands) = codec::read_frame::<Vec<Command>>(&mut recv, FRAME_BYTES_MAX).await? {
+        while let Some(frame) = codec::read_bytes(&mut recv, FRAME_BYTES_MAX).await? {
+            let commands: Vec<Command<ReceivedCall<'_>>> = codec::decode_frame(&frame)?;
             // A peer that reads no replies cannot start further calls.
             self.outgoing.small.until_short().await;
+            let mut tasks = Vec::with_capacity(commands.len());
             for command in commands {
                 match command {
-                    Command::Start(id, call) => self.start(inbound, peer, id, call, Span::none()),
+                    Command::Start(id, call) => tasks.extend(self.start(inbound, peer, id, call, Span::none())),
                     Command::StartTraced(id, call, context) => {
                         let span = trace::span!("answer", peer = %peer.name);
                         trace::continue_from(&span, &headers::map(context).unwrap_or_default());
-                        self.start(inbound, peer, id, call, span);
+                        tasks.extend(self.start(inbound, peer, id, call, span));
                     }
                     Command::Cancel(id) => {
                         let running = self.state().running.remove(&id);
@@ -139,17 +143,33 @@ impl Calls {
                 }
                 tokio::task::coop::consume_budget().await;
             }
+            let has_several = tasks.len() > 1;
+            start_together(tasks, DeferredTask::spawn);
+            if has_several {
+                // They run, and their replies leave, while the next frame is decoded.
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }
 
-    fn start(&self, inbound: &dyn PeerService, peer: &Peer, id: CallId, call: ServiceCall, span: Span) {
+    /// Hands a call to its service, and returns the task that it needs.
+    fn start(
+        &self,
+        inbound: &dyn PeerService,
+        peer: &Peer,
+        id: CallId,
+        call: ReceivedCall<'_>,
+        span: Span,
+    ) -> Option<DeferredTask> {
         let address = ReturnAddress { sink: self.outgoing.clone(), call: id.0 };
-        let started = span.in_scope(|| inbound.service(&peer.name, call, address)).unwrap_or_else(|rejection| {
+        let mut started = span.in_scope(|| inbound.service(&peer.name, call, address)).unwrap_or_else(|rejection| {
             self.outgoing.small.push(id, Part::Refused(rejection));
             StartedCall::default()
         });
+        let task = started.accepted.task.take();
         self.state().running.insert(id, (started, span));
+        task
     }
 
     /// Sends replies until no call can have another one, and waits for the peer to acknowledge them.
@@ -169,10 +189,9 @@ impl Calls {
         while !self.state().is_done() {
             let frame = queue.take_frame(&self.state());
             if frame.is_empty() {
-                queue.added.notified().await;
+                queue.batching.until_started().await;
                 if self.state().running.len() > 1 {
-                    // Other calls that are ready may add their replies.
-                    tokio::task::yield_now().await;
+                    queue.batching.until_complete().await;
                 }
                 continue;
             }
@@ -218,7 +237,7 @@ impl Outgoing {
 
     fn wake_writers(&self) {
         for queue in self.queues() {
-            queue.added.notify_one();
+            queue.batching.wake_writer();
         }
     }
 }
@@ -239,34 +258,37 @@ impl ReplyQueue {
     fn push(&self, id: CallId, part: Part) {
         let mut parts = self.parts();
         parts.push_back((id, part));
-        let is_first = parts.len() == 1;
+        let count = parts.len();
         drop(parts);
-        if is_first {
-            self.added.notify_one();
-        }
+        self.batching.note_queued(count);
     }
 
     /// Takes the parts of the next frame, and drops those of cancelled calls. Large replies take turns, a piece at a time.
     fn take_frame(&self, calls: &State) -> Vec<(CallId, Part)> {
         let mut parts = self.parts();
         let mut frame = Vec::with_capacity(parts.len().min(PARTS_MAX));
-        while frame.len() < PARTS_MAX
+        let mut bytes = 0;
+        while !is_frame_full(frame.len(), bytes)
             && let Some((id, part)) = parts.pop_front()
         {
             match part {
                 _ if !calls.running.contains_key(&id) => {}
                 Part::Last(mut reply) if reply.len() > PIECE_BYTES => {
+                    bytes += PIECE_BYTES;
                     frame.push((id, Part::Piece(reply.split_to(PIECE_BYTES))));
                     parts.push_back((id, Part::Last(reply)));
                 }
-                part => frame.push((id, part)),
+                part => {
+                    bytes += part.len();
+                    frame.push((id, part));
+                }
             }
         }
         self.taken.notify_waiters();
         frame
     }
 
-    /// Waits until the next frame would take all parts.
+    /// Waits until few parts are queued.
     async fn until_short(&self) {
         loop {
             let taken = self.taken.notified();

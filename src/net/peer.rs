@@ -165,6 +165,11 @@ impl Peer {
         self.connection.close_reason().is_none()
     }
 
+    /// Like [`Self::is_open`], which has to wait while quinn sends. A stream of calls ends with its connection.
+    pub(crate) fn takes_calls(&self) -> bool {
+        self.small_requests.has_stream() || self.is_open()
+    }
+
     /// Sends a call, and waits at most `timeout` for the answer. Dropping the future cancels the
     /// call.
     pub(crate) async fn call<R: NodeRequest>(&self, request: R, timeout: Duration) -> Result<R::Answer, CallError> {

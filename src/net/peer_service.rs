@@ -10,25 +10,25 @@ use http::{Request, Response};
 use super::{
     peer::Peer,
     wire::{
-        Call, Delta, Hello, HelloRefusal, MemberNews, Position, Rejection, Reply, RequestHead, multiplex::ServiceCall,
+        Call, Delta, Hello, HelloRefusal, MemberNews, Position, Rejection, Reply, RequestHead, multiplex::ReceivedCall,
     },
 };
 use crate::{
     key::NodeName,
-    provider::{Body, Cancel, ReturnAddress},
+    provider::{Accepted, Body, ReturnAddress},
     util::fair_semaphore::Permit,
 };
 
 /// What a connection keeps of a call to an actor or a cache, until it has sent the reply.
 #[derive(Default)]
 pub(crate) struct StartedCall {
-    pub(crate) cancel: Option<Cancel>,
+    pub(crate) accepted: Accepted,
     pub(crate) _permit: Option<Permit<NodeName>>,
 }
 
 impl StartedCall {
     pub(super) fn cancel(self) {
-        if let Some(cancel) = self.cancel {
+        if let Some(cancel) = self.accepted.cancel {
             cancel();
         }
     }
@@ -54,7 +54,12 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     fn watch(&self, from: &NodeName) -> Option<BoxStream<'static, MemberNews>>;
 
     /// Hands a call to an actor or a cache, which replies to `address`. Must not block.
-    fn service(&self, from: &NodeName, call: ServiceCall, address: ReturnAddress) -> Result<StartedCall, Rejection>;
+    fn service(
+        &self,
+        from: &NodeName,
+        call: ReceivedCall<'_>,
+        address: ReturnAddress,
+    ) -> Result<StartedCall, Rejection>;
 
     /// Handles a request for data. The future is dropped when the peer cancels.
     async fn exchange(

@@ -32,7 +32,7 @@ use tracing::Instrument;
 use super::{
     body::{Body, BoxError, body, full},
     header_names::SECOND_OPINION,
-    responder::{Cancel, Replies, ReturnAddress},
+    responder::{Accepted, Replies, ReturnAddress},
 };
 use crate::{
     encoding::{message, plain::Plain},
@@ -124,7 +124,7 @@ type Answer = dyn Fn(Key, &[u8]) -> Result<BoxStream<'static, Bytes>, String> + 
 
 /// Takes an encoded call to an actor or a cache without waiting. It runs in the task of a connection or of the caller, so all it does
 /// with the application's code is to decode the call.
-type Serve = dyn Fn(Key, &[u8], ReturnAddress) -> Result<Option<Cancel>, String> + Send + Sync;
+type Serve = dyn Fn(Key, &[u8], ReturnAddress) -> Result<Accepted, String> + Send + Sync;
 
 /// Why no handler has run.
 pub(crate) enum Unhandled {
@@ -218,7 +218,7 @@ impl Handlers {
     where
         A: Future<Output = Bytes> + Send + 'static,
     {
-        let serve = move |key, bytes: &[u8], address| Ok(Some(reply_from_task(Box::pin(handle(key, bytes)), address)));
+        let serve = move |key, bytes: &[u8], address| Ok(reply_from_task(Box::pin(handle(key, bytes)), address));
         self.0.insert(path, Handler::Service(Arc::new(serve)));
         self
     }
@@ -232,7 +232,7 @@ impl Handlers {
     pub(crate) fn on_any_key<R>(
         self,
         message: &MessageType<R>,
-        serve: impl Fn(Key, &[u8], ReturnAddress) -> Result<Option<Cancel>, String> + Send + Sync + 'static,
+        serve: impl Fn(Key, &[u8], ReturnAddress) -> Result<Accepted, String> + Send + Sync + 'static,
     ) -> Self {
         self.with(message, Handler::Service(Arc::new(serve)))
     }
@@ -279,7 +279,7 @@ impl Handlers {
         key: Key,
         message: &[u8],
         address: ReturnAddress,
-    ) -> Result<Option<Cancel>, Unhandled> {
+    ) -> Result<Accepted, Unhandled> {
         let Some(Handler::Service(serve)) = self.0.get(path) else { return Err(Unhandled::Unknown) };
         decoding(|| serve(key, message, address))
     }
@@ -290,10 +290,10 @@ fn decoding<T>(start: impl FnOnce() -> Result<T, String>) -> Result<T, Unhandled
     catch_unwind(AssertUnwindSafe(start)).map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
 }
 
-fn reply_from_task(reply: BoxFuture<'static, Bytes>, address: ReturnAddress) -> Cancel {
+fn reply_from_task(reply: BoxFuture<'static, Bytes>, address: ReturnAddress) -> Accepted {
     let responder = address.accept();
     let task = tokio::spawn(async move { responder.reply(reply.await) }.in_current_span());
-    Box::new(move || task.abort())
+    Accepted { cancel: Some(Box::new(move || task.abort())), task: None }
 }
 
 impl fmt::Debug for Handlers {

@@ -93,7 +93,7 @@ pub(crate) use self::{
         Presence, QUERY, Report, Setting,
     },
     outcome::{CacheOutcome, Offline, PassThrough, ServedBy, WholeKey},
-    responder::{Cancel, Inbox, Replies, ReplyPart, ReplySink, Responder, ReturnAddress},
+    responder::{Accepted, Inbox, Replies, ReplyPart, ReplySink, Responder, ReturnAddress},
     update::{NoPeers, Progress},
     version::AskedAt,
 };

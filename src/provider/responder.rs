@@ -16,6 +16,8 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 
+use crate::util::deferred_task::DeferredTask;
+
 /// What a host sends for a call.
 pub(crate) enum ReplyPart {
     /// Reports progress. A later one replaces it.
@@ -31,6 +33,14 @@ pub(crate) trait ReplySink: Send + Sync {
 
 /// Tells a host that the caller has stopped waiting. It is dropped unused if the call ends first.
 pub(crate) type Cancel = Box<dyn FnOnce() + Send>;
+
+/// What a host returns for a call that it has taken.
+#[derive(Default)]
+pub(crate) struct Accepted {
+    pub(crate) cancel: Option<Cancel>,
+    /// The task that will handle it, unless that is running.
+    pub(crate) task: Option<DeferredTask>,
+}
 
 /// Where the reply to a call goes, if its host accepts it.
 pub(crate) struct ReturnAddress {
@@ -86,17 +96,21 @@ impl<E> Inbox<E> {
     }
 
     pub(crate) fn put(&self, part: Result<ReplyPart, E>) {
+        if let Some(reader) = self.put_silently(part) {
+            reader.wake();
+        }
+    }
+
+    /// Like [`Self::put`], but returns the reader that has to be woken.
+    #[must_use]
+    pub(crate) fn put_silently(&self, part: Result<ReplyPart, E>) -> Option<Waker> {
         let mut arrived = self.arrived();
         match part {
             Ok(ReplyPart::Interim(interim)) => arrived.interim = Some(interim),
             Ok(ReplyPart::Last(reply)) => arrived.end = Some(Ok(reply)),
             Err(error) => arrived.end = Some(Err(error)),
         }
-        let reader = arrived.reader.take();
-        drop(arrived);
-        if let Some(reader) = reader {
-            reader.wake();
-        }
+        arrived.reader.take()
     }
 
     fn arrived(&self) -> MutexGuard<'_, Arrived<E>> {
@@ -124,9 +138,10 @@ impl<E: Send + 'static> Replies<E> {
     }
 
     /// Starts a call on this node with `start`.
-    pub(crate) fn of_local<R>(start: impl FnOnce(ReturnAddress) -> Result<Option<Cancel>, R>) -> Result<Self, R> {
+    pub(crate) fn of_local<R>(start: impl FnOnce(ReturnAddress) -> Result<Accepted, R>) -> Result<Self, R> {
         let inbox = Inbox::new();
-        let cancel = start(ReturnAddress { sink: inbox.clone(), call: 0 })?;
+        let Accepted { cancel, task } = start(ReturnAddress { sink: inbox.clone(), call: 0 })?;
+        drop(task);
         Ok(Self::new(inbox, cancel))
     }
 
@@ -184,7 +199,7 @@ mod tests {
         let mut responder = None;
         let replies = Replies::of_local::<()>(|address| {
             responder = Some(address.accept());
-            Ok(Some(Box::new(move || count.store(count.load(Relaxed) + 1, Relaxed))))
+            Ok(Accepted { cancel: Some(Box::new(move || count.store(count.load(Relaxed) + 1, Relaxed))), task: None })
         });
         (responder.unwrap(), replies.unwrap(), cancelled)
     }

@@ -1,15 +1,17 @@
 //! The direct path of calls to actors and caches. Where there is none, they travel as [messages](super::deliver_to), which can be relayed.
 
 use bytes::Bytes;
-use futures::FutureExt;
 
 use crate::{
     key::{Key, NodeName},
     net::{
         CallError,
-        wire::{Rejection, multiplex::ServiceCall},
+        wire::{
+            Rejection,
+            multiplex::{ReceivedCall, ServiceCall},
+        },
     },
-    provider::{Cancel, Replies, ReturnAddress, Unhandled},
+    provider::{Accepted, Replies, ReturnAddress, Unhandled},
     runtime::Shared,
 };
 
@@ -33,28 +35,33 @@ impl DirectCall<'_> {
     /// Starts the call at `node`, if that needs no wait.
     pub(crate) fn start_if_connected(self, shared: &Shared, node: &NodeName) -> Option<Replies<CallError>> {
         if *node != shared.context.name {
-            return Some(shared.peers.peer(node).now_or_never()?.ok()?.call_service(self.to_wire()));
+            return Some(shared.peers.for_calls(node)?.call_service(self.to_wire()));
         }
-        let started = Replies::of_local(|address| self.start_here(shared, address));
+        let call = ReceivedCall { path: self.path, key: self.key.clone(), body: self.body };
+        let started = Replies::of_local(|address| start_here(shared, call, address));
         Some(started.unwrap_or_else(|rejection| Replies::failed(CallError::Refused(rejection))))
-    }
-
-    /// Hands the call to a service of this node.
-    ///
-    /// # Errors
-    /// [`Rejection::NotHeld`] means that the node lacks the service.
-    pub(crate) fn start_here(self, shared: &Shared, address: ReturnAddress) -> Result<Option<Cancel>, Rejection> {
-        let started = shared.context.handlers.start_service(self.path, self.key.clone(), self.body, address);
-        started.map_err(|unhandled| match unhandled {
-            Unhandled::Unknown => Rejection::NotHeld,
-            Unhandled::Unreadable(reason) => Rejection::Malformed(reason),
-            Unhandled::Panicked => Rejection::Malformed("its serde implementation panicked".to_owned()),
-        })
     }
 
     fn to_wire(self) -> ServiceCall {
         ServiceCall { path: self.path.to_owned(), key: self.key.clone(), body: self.body.clone() }
     }
+}
+
+/// Hands a call to a service of this node.
+///
+/// # Errors
+/// [`Rejection::NotHeld`] means that the node lacks the service.
+pub(crate) fn start_here(
+    shared: &Shared,
+    call: ReceivedCall<'_>,
+    address: ReturnAddress,
+) -> Result<Accepted, Rejection> {
+    let started = shared.context.handlers.start_service(call.path, call.key, call.body, address);
+    started.map_err(|unhandled| match unhandled {
+        Unhandled::Unknown => Rejection::NotHeld,
+        Unhandled::Unreadable(reason) => Rejection::Malformed(reason),
+        Unhandled::Panicked => Rejection::Malformed("its serde implementation panicked".to_owned()),
+    })
 }
 
 impl<'a> From<&'a ServiceCall> for DirectCall<'a> {

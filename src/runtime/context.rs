@@ -11,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
 use tokio::{runtime::Handle, sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -27,6 +26,7 @@ use crate::{
     limits::Limits,
     provider::{Handlers, Mount, Provider, UpdateError},
     route_error::RouteError,
+    util::deferred_task::DeferredTask,
     world::{World, rng},
 };
 
@@ -54,8 +54,8 @@ pub(crate) struct Context {
     pub(crate) stop: CancellationToken,
     /// The tasks that end with the node.
     pub(crate) tasks: TaskTracker,
-    /// Mirrors `stop` for hot paths, because reading the token takes a lock.
     runtime: Handle,
+    /// Mirrors `stop` for hot paths, because reading the token takes a lock.
     has_ended: AtomicBool,
     began: Instant,
 }
@@ -176,20 +176,11 @@ impl Context {
 
     /// Spawns a task that ends when the node does. It runs on the node's runtime, which may outlive that of a caller.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_boxed(Box::pin(task));
+        self.prepare_task(task).spawn();
     }
 
-    /// Is not generic, because tokio's task code is compiled up to four times for each type of future.
-    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
-        let stop = self.stop.clone();
-        let task = async move {
-            // A short task then ends without ever waiting for the token.
-            tokio::select! {
-                biased;
-                () = task => {}
-                () = stop.cancelled() => {}
-            }
-        };
-        self.tasks.spawn_on(task, &self.runtime);
+    /// Like [`Self::spawn`], but the task starts later.
+    pub(crate) fn prepare_task(&self, task: impl Future<Output = ()> + Send + 'static) -> DeferredTask {
+        DeferredTask::new(Box::pin(task), self.runtime.clone(), self.stop.clone(), self.tasks.token())
     }
 }

@@ -69,6 +69,12 @@ impl Peers {
         self.net.peer(address.ok_or_else(unknown)?, Some(name)).await
     }
 
+    /// Returns the connection to a live member, if calls to actors and caches need not wait for a dial.
+    pub(crate) fn for_calls(&self, name: &NodeName) -> Option<Arc<Peer>> {
+        let address = self.lookup.view.load().member(name).filter(|member| member.state.is_alive())?.address;
+        self.net.last_connection(address).filter(|peer| peer.name == *name && peer.takes_calls())
+    }
+
     /// Like [`Peers::peer`], but fails at once if the last dial has failed and a relay reaches the member. The next dial goes on.
     pub(crate) async fn peer_unless_cut(&self, name: &NodeName) -> Result<Arc<Peer>, DialError> {
         let cut = async {

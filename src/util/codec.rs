@@ -6,7 +6,7 @@
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{enc::write::SizeWriter, error::EncodeError};
 use bytes::Bytes;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// The largest frame, in bytes. A feed batch or a request head is far smaller; anything above is an
 /// attack or a bug.
@@ -50,8 +50,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
 }
 
 /// The value at the beginning of `bytes`, and how many bytes it has.
-fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    bincode::serde::decode_from_slice(bytes, CONFIG).map_err(|error| CodecError::Malformed(error.to_string()))
+fn decode_start<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), CodecError> {
+    bincode::serde::borrow_decode_from_slice(bytes, CONFIG).map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
 /// A whole frame: little-endian `u32` length, then the value.
@@ -102,7 +102,7 @@ pub(crate) async fn read_frame<T: DeserializeOwned>(
     limit: usize,
 ) -> Result<Option<T>, CodecError> {
     let Some(bytes) = read_bytes(stream, limit).await? else { return Ok(None) };
-    decode_start(&bytes).map(|(value, _)| Some(value))
+    decode_frame(&bytes).map(Some)
 }
 
 /// As [`read_frame`], with the fields that follow the value in the frame, or the default if there are no such ones.
@@ -120,7 +120,13 @@ pub(crate) async fn read_frame_with<T: DeserializeOwned, M: DeserializeOwned + D
     Ok(Some((value, more)))
 }
 
-async fn read_bytes(stream: &mut quinn::RecvStream, limit: usize) -> Result<Option<Bytes>, CodecError> {
+/// Decodes a frame from [`read_bytes`] as [`read_frame`] does, into a value that may borrow from it.
+pub(crate) fn decode_frame<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
+    decode_start(bytes).map(|(value, _)| value)
+}
+
+/// Reads one frame without decoding it.
+pub(crate) async fn read_bytes(stream: &mut quinn::RecvStream, limit: usize) -> Result<Option<Bytes>, CodecError> {
     let mut prefix = [0; PREFIX_BYTES];
     match stream.read_exact(&mut prefix).await {
         Ok(()) => {}

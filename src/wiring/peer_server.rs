@@ -21,7 +21,7 @@ use crate::{
         Peer, PeerService, StartedCall,
         wire::{
             Call, Delta, Ensured, Hello, HelloRefusal, MemberNews, NodeRequest, Position, Purpose, Record, Rejection,
-            Reply, RequestHead, calls, multiplex::ServiceCall,
+            Reply, RequestHead, calls, multiplex::ReceivedCall,
         },
     },
     operations::{
@@ -39,9 +39,7 @@ use crate::{
     request::{
         FromObserver, age_here, ask_origin_here, backoffs,
         correct_claim::correct_claim,
-        derived,
-        direct_call::DirectCall,
-        download_state, export_batch, failover,
+        derived, direct_call, download_state, export_batch, failover,
         fetch_missing::renew_here,
         fetch_on_miss::{Wanted, ensure},
         partial, pass_on, serve_peer, suspicion, validate_here, zone_reads,
@@ -167,14 +165,19 @@ impl PeerService for PeerServer {
         watch(&self.0)
     }
 
-    fn service(&self, from: &NodeName, call: ServiceCall, address: ReturnAddress) -> Result<StartedCall, Rejection> {
+    fn service(
+        &self,
+        from: &NodeName,
+        call: ReceivedCall<'_>,
+        address: ReturnAddress,
+    ) -> Result<StartedCall, Rejection> {
         let permit = if call.is_long_poll() {
             None
         } else {
             Some(self.0.admission.services.try_acquire(from).ok_or(Rejection::Overloaded)?)
         };
-        let cancel = DirectCall::from(&call).start_here(&self.0, address)?;
-        Ok(StartedCall { cancel, _permit: permit })
+        let accepted = direct_call::start_here(&self.0, call, address)?;
+        Ok(StartedCall { accepted, _permit: permit })
     }
 
     async fn exchange(

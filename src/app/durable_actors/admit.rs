@@ -26,7 +26,7 @@ use crate::{
         turns::Waiter,
     },
     key::Key,
-    provider::{Cancel, Responder},
+    provider::{Accepted, Responder},
     util::trace,
 };
 
@@ -50,14 +50,14 @@ struct Arrival {
 }
 
 impl Host {
-    /// Puts a call into its actor's queue, and starts its task.
+    /// Puts a call into its actor's queue, and prepares its task.
     pub(super) fn on_order(
         self: Arc<Self>,
         key: Key,
         order: Order,
         size_bytes: usize,
         responder: Responder,
-    ) -> Option<Cancel> {
+    ) -> Option<Accepted> {
         let is_read = matches!(order, Order::Read(..));
         let (terms, idempotency_key, request) = match order {
             Order::Call(terms, request) | Order::Read(terms, request) => (terms, None, request),
@@ -76,8 +76,8 @@ impl Host {
         let instance = may_queue.then(|| self.enter_for(&key, &answer).ok()).flatten();
         let queued = instance.map(|instance| (instance.queue(Waiter::Call), instance));
         let arrival = Arrival { idempotency_key, is_read, request, span, queued };
-        context.spawn(self.clone().serve(key, terms.id, arrival, answer));
-        Some(Box::new(move || weak_answer.abandon()))
+        let task = context.prepare_task(self.clone().serve(key, terms.id, arrival, answer));
+        Some(Accepted { cancel: Some(Box::new(move || weak_answer.abandon())), task: Some(task) })
     }
 
     async fn serve(self: Arc<Self>, key: Key, id: CallId, arrival: Arrival, answer: Answer) {

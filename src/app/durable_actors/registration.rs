@@ -20,7 +20,7 @@ use crate::{
     config::ConfigError,
     core::membership::ServiceId,
     key::Key,
-    provider::Handlers,
+    provider::{Accepted, Handlers},
 };
 
 /// A durable type before its node starts.
@@ -71,9 +71,9 @@ impl Service for DurableType {
             let order = behavior.decode_order(text)?;
             let Ok(host) = linked(&link) else {
                 address.accept().reply(notice(Outcome::Elsewhere));
-                return Ok(None);
+                return Ok(Accepted::default());
             };
-            Ok(host.on_order(key, order, text.len(), address.accept()))
+            Ok(host.on_order(key, order, text.len(), address.accept()).unwrap_or_default())
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_wake);

@@ -5,7 +5,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::HeaderValue;
-use tokio::{sync::Notify, time::timeout};
+use tokio::{sync::Notify, time::sleep};
 
 use super::{
     messages::{CallId, Outcome, TOO_MANY_CALLS, TOO_MANY_INSTANCES, Withdraw},
@@ -70,7 +70,19 @@ impl Delivery<'_> {
 
     /// Returns the outcome of a [started](Self::start) attempt, if it arrives soon.
     pub(super) async fn quick_outcome(&self, replies: &mut Replies<CallError>) -> Option<Sent> {
-        timeout(QUICK_REPLY, self.outcome(replies)).await.ok()
+        let is_local = self.node == self.client.shared().context.name;
+        let expired = async {
+            if is_local {
+                // The actor usually runs next, and then no timer is needed.
+                tokio::task::yield_now().await;
+            }
+            sleep(QUICK_REPLY).await;
+        };
+        tokio::select! {
+            biased;
+            sent = self.outcome(replies) => Some(sent),
+            () = expired => None,
+        }
     }
 
     /// Returns the outcome of the attempt, and sends its order unless that has been [`started`](Self::start).

@@ -251,7 +251,7 @@ impl Driver {
                     entry.calls.open(now())
                 });
                 if let Some(shift) = shift {
-                    self.host.start_worker(instance, shift);
+                    self.host.prepare_worker(instance, shift).spawn();
                 }
             }
             Err(error) => {

@@ -36,7 +36,7 @@ use crate::{
         membership::{MemberState, RunningTime, SignOfLife},
     },
     key::{Key, NodeName},
-    util::log_throttle::LogThrottle,
+    util::{deferred_task::DeferredTask, log_throttle::LogThrottle},
 };
 
 pub(super) const SUPERSEDED: &str = "another instance with a higher fence has replaced it";
@@ -255,19 +255,19 @@ impl Host {
         }
     }
 
-    /// Starts the task in which `instance` handles the calls of `shift`.
-    pub(super) fn start_worker(self: &Arc<Self>, instance: Instance, shift: Shift) {
+    /// Returns the task in which `instance` handles the calls of `shift`.
+    pub(super) fn prepare_worker(self: &Arc<Self>, instance: Instance, shift: Shift) -> DeferredTask {
         let context = &self.home.shared.context;
         match instance {
             Instance::Methods(instance) => {
                 let host = self.clone();
-                context.spawn(async move {
+                context.prepare_task(async move {
                     if let Some(failed) = instance.work(shift).await {
                         host.wake(failed);
                     }
-                });
+                })
             }
-            Instance::Ractor(instance) => context.spawn(instance.work(self.home.shared.clone(), shift)),
+            Instance::Ractor(instance) => context.prepare_task(instance.work(self.home.shared.clone(), shift)),
         }
     }
 

@@ -22,7 +22,7 @@ use crate::{
         membership::ServiceId,
     },
     key::Key,
-    provider::{Cancel, Handlers, Responder, failure_line},
+    provider::{Accepted, Handlers, Responder, failure_line},
 };
 
 /// An actor type before its node starts.
@@ -51,9 +51,9 @@ impl Service for ActorType {
             let order = decode_order(text)?;
             let Ok(host) = linked(&link) else {
                 address.accept().reply(notice(Outcome::Elsewhere));
-                return Ok(None);
+                return Ok(Accepted::default());
             };
-            Ok(host.on_order(&key, order, text.len(), address.accept()))
+            Ok(host.on_order(&key, order, text.len(), address.accept()).unwrap_or_default())
         });
         let handlers = serve(handlers, service, &self.link, Host::on_withdraw);
         let handlers = serve(handlers, service, &self.link, Host::on_describe);
@@ -82,8 +82,8 @@ impl Service for ActorType {
 }
 
 impl Host {
-    /// Puts a call into its actor's mailbox, and starts the worker or the instance that it needs.
-    fn on_order(self: &Arc<Self>, key: &Key, order: Order, size_bytes: usize, responder: Responder) -> Option<Cancel> {
+    /// Puts a call into its actor's mailbox, and prepares the worker or starts the instance that it needs.
+    fn on_order(self: Arc<Self>, key: &Key, order: Order, size_bytes: usize, responder: Responder) -> Option<Accepted> {
         let Order::Call(terms, request) = order else {
             responder.reply(failure_line("the actor is not durable"));
             return None;
@@ -112,13 +112,12 @@ impl Host {
             Ok((ticket, Arc::downgrade(&entry.calls), work))
         });
         let (ticket, calls, work) = pushed.map_err(|call| call.answer.redirect()).ok()?;
-        if let Some((instance, shift)) = work {
-            self.start_worker(instance, shift);
-        }
-        Some(Box::new(move || {
+        let task = work.map(|(instance, shift)| self.prepare_worker(instance, shift));
+        let cancel = Box::new(move || {
             drop(calls.upgrade().and_then(|calls| calls.give_up(now(), ticket)));
             weak_answer.abandon();
-        }))
+        });
+        Some(Accepted { cancel: Some(cancel), task })
     }
 
     /// Returns whether no instance on this node will take another call of `entry`.

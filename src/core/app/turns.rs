@@ -29,6 +29,9 @@ pub(crate) struct Ticket {
 }
 
 pub(crate) struct Queue<T> {
+    /// The oldest item, if it has found the queue empty. Most queues have no other, and then allocate nothing.
+    first: Option<(Ticket, T)>,
+    /// The others.
     waiting: BTreeMap<Ticket, (Waiter, T)>,
     last_number: u64,
     overload: Option<Overload>,
@@ -44,7 +47,7 @@ struct Overload {
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Self { waiting: BTreeMap::new(), last_number: 0, overload: None }
+        Self { first: None, waiting: BTreeMap::new(), last_number: 0, overload: None }
     }
 }
 
@@ -52,13 +55,17 @@ impl<T> Queue<T> {
     pub(crate) fn push(&mut self, now: Instant, waiter: Waiter, item: T) -> Ticket {
         self.last_number += 1;
         let ticket = Ticket { number: self.last_number, since: now };
-        self.waiting.insert(ticket, (waiter, item));
+        if self.is_empty() {
+            self.first = Some((ticket, item));
+        } else {
+            self.waiting.insert(ticket, (waiter, item));
+        }
         ticket
     }
 
     /// Takes out the one whose turn it is.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<T> {
-        let oldest = *self.waiting.first_key_value()?.0;
+        let (oldest, _) = self.items().next()?;
         let is_overtaken = self.overload.is_some_and(|Overload { until, timeout, .. }| {
             now < until && now <= oldest.since + timeout + timeout / JITTER_PARTS
         });
@@ -68,17 +75,24 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.first.is_none() && self.waiting.is_empty()
     }
 
     /// Returns the place of the oldest item that `is_wanted`.
     pub(crate) fn find(&self, is_wanted: impl Fn(&T) -> bool) -> Option<Ticket> {
-        self.waiting.iter().find(|(_, (_, item))| is_wanted(item)).map(|(ticket, _)| *ticket)
+        self.items().find(|(_, item)| is_wanted(item)).map(|(ticket, _)| ticket)
+    }
+
+    /// Lists all items, the oldest first.
+    fn items(&self) -> impl Iterator<Item = (Ticket, &T)> {
+        let first = self.first.iter().map(|(ticket, item)| (*ticket, item));
+        first.chain(self.waiting.iter().map(|(ticket, (_, item))| (*ticket, item)))
     }
 
     /// Takes out all items, the oldest first.
     pub(crate) fn take_all(&mut self) -> Vec<T> {
-        std::mem::take(&mut self.waiting).into_values().map(|(_, item)| item).collect()
+        let others = std::mem::take(&mut self.waiting).into_values().map(|(_, item)| item);
+        self.first.take().map(|(_, item)| item).into_iter().chain(others).collect()
     }
 
     /// Like [`Self::give_up`] for a call, but only if that still waits.
@@ -89,6 +103,9 @@ impl<T> Queue<T> {
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<T> {
+        if let Some((_, item)) = self.first.take_if(|(first, _)| *first == ticket) {
+            return Some(item);
+        }
         let (_, item) = self.waiting.remove(&ticket)?;
         if self.waiting.is_empty() {
             // An emptied tree keeps its root, which is larger than an idle actor.
@@ -99,7 +116,7 @@ impl<T> Queue<T> {
 
     /// Records that the holder of `ticket` has given up before its handler has started.
     pub(crate) fn give_up(&mut self, now: Instant, ticket: Ticket, waiter: Waiter) {
-        self.waiting.remove(&ticket);
+        self.remove(ticket);
         if waiter == Waiter::Delivery {
             return;
         }

@@ -63,10 +63,10 @@ impl PeerService for Echo {
     fn service(
         &self,
         _: &NodeName,
-        call: super::wire::multiplex::ServiceCall,
+        call: super::wire::multiplex::ReceivedCall<'_>,
         address: crate::provider::ReturnAddress,
     ) -> Result<super::StartedCall, Rejection> {
-        address.accept().reply(call.body);
+        address.accept().reply(Bytes::copy_from_slice(call.body));
         Ok(super::StartedCall::default())
     }
 

@@ -288,6 +288,8 @@ fn the_wire_form_of_multiplexed_calls_and_missed_updates_is_pinned() {
     pinned(&StreamHeader::MultiplexPaired(PairId(1)), "0601");
     pinned(&StreamHeader::LargeReplies(PairId(1)), "0701");
     pinned(&Command::StartTraced(CallId(7), call.clone(), vec![("t".into(), vec![1])]), "02070170016b01620101740101");
+    let received = super::multiplex::ReceivedCall { path: "p", key: key.clone(), body: b"b" };
+    assert_eq!(crate::util::codec::decode_frame(&crate::util::codec::encode(&call).unwrap()).ok(), Some(received));
     pinned(&vec![Command::Start(CallId(7), call), Command::Cancel(CallId(7))], "0200070170016b01620107");
     let parts =
         [Part::Piece("a".into()), Part::Reply("b".into()), Part::Last("".into()), Part::Refused(Rejection::NotHeld)];

@@ -14,12 +14,22 @@ pub(crate) struct ServiceCall {
     pub(crate) body: Bytes,
 }
 
+/// A [`ServiceCall`] within its frame.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub(crate) struct ReceivedCall<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) key: Key,
+    pub(crate) body: &'a [u8],
+}
+
 impl ServiceCall {
     /// The method of the calls that wait for a change. Their service limits them, so they take no permit of ordinary calls.
     pub(crate) const LONG_POLL: &str = "watch";
+}
 
+impl ReceivedCall<'_> {
     pub(crate) fn is_long_poll(&self) -> bool {
-        self.path.strip_suffix(Self::LONG_POLL).is_some_and(|service| service.ends_with('/'))
+        self.path.strip_suffix(ServiceCall::LONG_POLL).is_some_and(|service| service.ends_with('/'))
     }
 }
 
@@ -33,11 +43,11 @@ pub(crate) struct PairId(pub(crate) u64);
 
 /// What the caller sends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Command {
-    Start(CallId, ServiceCall),
+pub(crate) enum Command<C = ServiceCall> {
+    Start(CallId, C),
     Cancel(CallId),
     /// Like `Start`, with the headers of a trace context.
-    StartTraced(CallId, ServiceCall, Vec<(String, Vec<u8>)>),
+    StartTraced(CallId, C, Vec<(String, Vec<u8>)>),
 }
 
 /// What the receiver sends, after the id of its call.
@@ -51,4 +61,14 @@ pub(crate) enum Part {
     Last(Bytes),
     /// Ends a call that was not handled.
     Refused(Rejection),
+}
+
+impl Part {
+    /// Returns the size of its content.
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Piece(bytes) | Self::Reply(bytes) | Self::Last(bytes) => bytes.len(),
+            Self::Refused(_) => 0,
+        }
+    }
 }
