@@ -11,6 +11,8 @@ use std::{
 
 use tokio::{sync::Notify, task::yield_now};
 
+use crate::util::yielding::yield_briefly;
+
 /// A frame takes no further item from either size on.
 const FRAME_ITEMS: usize = 16;
 const FRAME_BYTES: usize = 64 << 10;
@@ -45,7 +47,7 @@ impl Batching {
         tokio::select! {
             biased;
             () = self.0.notified() => {}
-            () = yield_now() => {}
+            () = yield_briefly() => {}
         }
     }
 }
@@ -54,12 +56,16 @@ impl Batching {
 ///
 /// Each task that is scheduled would wake an idle thread, which costs more than a call. That thread may take the reader's core, run the
 /// one task, and sleep again. So several are started like a task that has yielded: tokio schedules all of those, and then wakes one thread.
-pub(super) fn start_together<T: Send + 'static>(tasks: Vec<T>, start: fn(T)) {
+/// The reader yields too, so that they run before it decodes the next frame. They also start if this is cancelled.
+pub(super) async fn start_together<T: Send + 'static>(tasks: Vec<T>, start: fn(T)) {
     if tasks.len() <= 1 {
         return tasks.into_iter().for_each(start);
     }
     let waker = Waker::from(Arc::new(TaskGroup { tasks: Mutex::new(tasks), start }));
     let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
+    yield_briefly().await;
+    // The thread that has them may be busy.
+    waker.wake();
 }
 
 struct TaskGroup<T> {
@@ -83,7 +89,7 @@ mod tests {
 
     async fn start_and_wait(count: usize) {
         let (ports, started): (Vec<_>, Vec<_>) = (0..count).map(|_| oneshot::channel()).unzip();
-        start_together(ports, |port| port.send(()).unwrap());
+        start_together(ports, |port| port.send(()).unwrap()).await;
         assert_eq!(join_all(started).await, vec![Ok(()); count]);
     }
 

@@ -177,7 +177,7 @@ impl Multiplexer {
         while let Some(parts) = codec::read_frame::<Vec<(CallId, Part)>>(&mut recv, FRAME_BYTES_MAX).await? {
             let arrived = self.state().receive(lane, parts)?;
             let callers = arrived.into_iter().filter_map(|(inbox, part)| inbox.put_silently(part));
-            start_together(callers.collect(), Waker::wake);
+            start_together(callers.collect(), Waker::wake).await;
             tokio::task::coop::consume_budget().await;
         }
         Ok(())

@@ -143,12 +143,7 @@ impl Calls {
                 }
                 tokio::task::coop::consume_budget().await;
             }
-            let has_several = tasks.len() > 1;
-            start_together(tasks, DeferredTask::spawn);
-            if has_several {
-                // They run, and their replies leave, while the next frame is decoded.
-                tokio::task::yield_now().await;
-            }
+            start_together(tasks, DeferredTask::spawn).await;
         }
         Ok(())
     }

@@ -21,6 +21,7 @@
 //! | `single_flight` | concurrent callers share one run of an operation |
 //! | `trace` | trace context across nodes |
 //! | `ttl_map` | a bounded cache whose entries expire |
+//! | `yielding` | a yield that does not wait for a busy thread |
 
 pub(crate) mod body;
 pub(crate) mod codec;
@@ -45,3 +46,4 @@ pub(crate) mod sharded;
 pub(crate) mod single_flight;
 pub(crate) mod trace;
 pub(crate) mod ttl_map;
+pub(crate) mod yielding;

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     app::common::{Home, deadlock::Task, isolated, meter::Activity, spans},
     key::Key,
+    util::yielding::yield_briefly,
 };
 
 pub(super) struct MethodInstance {
@@ -71,7 +72,7 @@ impl MethodInstance {
                 break;
             }
             // A handler may never wait, and the reply has to leave.
-            tokio::task::yield_now().await;
+            yield_briefly().await;
         }
         self.failure.get().map(|_| &self.context.key)
     }

@@ -19,6 +19,7 @@ use super::{
     statements::{Access, Request, reply_timeout},
     values::Parameters,
 };
+use crate::util::yielding::yield_briefly;
 
 /// Further callers wait for room in the queue.
 const QUEUED_CALLS_MAX: usize = 4_096;
@@ -135,7 +136,7 @@ async fn dispatch<R: Request>(
             let running = unanswered as u32 + 1;
             let _ = timeout(BATCH_DELAY * running, statement).await;
             // The callers that have just got their replies may be about to call again.
-            tokio::task::yield_now().await;
+            yield_briefly().await;
         }
     }
 }
