@@ -200,7 +200,7 @@ impl Source {
             async move {
                 match source.read_from(&path, offset, &metadata.validator).await {
                     Err(UpdateError::NotFound) if !source.has_replaced(&path, &metadata).await => {
-                        Err(UpdateError::Unavailable(format!("the origin gives {path} another ETag each time")))
+                        Err(UpdateError::Unavailable(format!("cannot confirm that the origin has replaced {path}")))
                     }
                     rest => rest.map(|rest| rest.bytes),
                 }

@@ -146,3 +146,23 @@ async fn later_pages_go_to_one_holder() {
     assert_eq!(responses[0].status, 200);
     assert_eq!(responses[0].header("x-datad-node"), responses[1].header("x-datad-node"));
 }
+
+#[tokio::test]
+async fn commits_with_large_messages_are_listed_once_each_and_an_oversized_one_is_refused() {
+    let lab = Lab::start(1, "").await;
+    lab.run(
+        "commit() { { echo $1; head -c $2 /dev/zero | tr '\\0' x; } | git commit -q --allow-empty -F -; }
+        git checkout -qb wordy
+        for number in 1 2 3 4 5; do commit $number 1200000; done
+        git checkout -qb oversized
+        commit 6 17000000
+        git push -q origin wordy oversized",
+    )
+    .await;
+    assert_eq!(request(lab.node(), "commits/oversized", &[]).await.status, 422);
+    let commits = lab.list("commits/wordy", "commits").await;
+    assert_eq!(table(&commits, "id"), lab.text("git rev-list wordy").await);
+    for (commit, number) in commits.iter().zip((1..=5).rev()) {
+        assert!(fields(commit, "message").trim_end() == format!("{number}\n{}", "x".repeat(1_200_000)), "{number}");
+    }
+}
