@@ -27,10 +27,9 @@ use super::{
     wire::multiplex::{CallId, Command, PairId, Part, ReceivedCall},
 };
 use crate::{
-    provider::{ReplyPart, ReplySink, ReturnAddress},
+    provider::{DeferredTask, ReplyPart, ReplySink, ReturnAddress},
     util::{
         codec::{self, CodecError, FRAME_BYTES_MAX},
-        deferred_task::DeferredTask,
         trace,
     },
 };

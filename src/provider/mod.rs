@@ -13,6 +13,7 @@ mod at_least;
 mod blocks;
 mod body;
 pub(crate) mod content;
+mod deferred_task;
 pub(crate) mod deny;
 pub(crate) mod digest;
 mod download;
@@ -81,6 +82,7 @@ pub use self::{
 };
 pub(crate) use self::{
     blocks::{Block, SPARSE_READ, Segment, is_resumption, is_sparse_read},
+    deferred_task::DeferredTask,
     download::{RunningDownload, Waited},
     errors::is_shortage,
     freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED, STALE_PREFIX},

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 
-use crate::util::deferred_task::DeferredTask;
+use super::deferred_task::DeferredTask;
 
 /// What a host sends for a call.
 pub(crate) enum ReplyPart {

@@ -24,9 +24,8 @@ use crate::{
     core::{membership::SharedSettings, router::Wait},
     key::{Key, NodeName},
     limits::Limits,
-    provider::{Handlers, Mount, Provider, UpdateError},
+    provider::{DeferredTask, Handlers, Mount, Provider, UpdateError},
     route_error::RouteError,
-    util::deferred_task::DeferredTask,
     world::{World, rng},
 };
 

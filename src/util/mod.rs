@@ -6,7 +6,6 @@
 //! | --- | --- |
 //! | `body` | buffered, throttled and guarded HTTP bodies |
 //! | `codec` | message framing and bincode |
-//! | `deferred_task` | a task that is spawned together with others |
 //! | `deflate` | compression whose bytes no Cargo feature changes |
 //! | `expiry_map` | a deadline for each key, in order of time |
 //! | `fair_semaphore` | a concurrency limit that no single caller can exhaust |
@@ -27,7 +26,6 @@ pub(crate) mod body;
 pub(crate) mod codec;
 pub(crate) mod counted;
 pub(crate) mod crypto;
-pub(crate) mod deferred_task;
 #[cfg(any(feature = "files", feature = "git"))]
 pub(crate) mod deflate;
 pub(crate) mod expiry_map;

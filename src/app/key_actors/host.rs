@@ -36,7 +36,8 @@ use crate::{
         membership::{MemberState, RunningTime, SignOfLife},
     },
     key::{Key, NodeName},
-    util::{deferred_task::DeferredTask, log_throttle::LogThrottle},
+    provider::DeferredTask,
+    util::log_throttle::LogThrottle,
 };
 
 pub(super) const SUPERSEDED: &str = "another instance with a higher fence has replaced it";
