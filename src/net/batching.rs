@@ -88,7 +88,13 @@ mod tests {
     use super::*;
 
     async fn start_and_wait(count: usize) {
-        let (ports, started): (Vec<_>, Vec<_>) = (0..count).map(|_| oneshot::channel()).unzip();
+        let mut ports = Vec::new();
+        let mut started = Vec::new();
+        for _ in 0..count {
+            let (port, receiver) = oneshot::channel::<()>();
+            ports.push(port);
+            started.push(receiver);
+        }
         start_together(ports, |port| port.send(()).unwrap()).await;
         assert_eq!(join_all(started).await, vec![Ok(()); count]);
     }
