@@ -17,6 +17,8 @@ async fn a_commit_that_no_reference_reaches_is_fetched_by_id_and_replicated() {
     let (origin, mut ids) = (lab.upstream.bare(REPO).display().to_string(), Vec::new());
     for (node, protocol) in lab.cluster.nodes.iter().zip([2, 0, 2]) {
         let work = clone(node, &["-c", &format!("protocol.version={protocol}")]).await;
+        // A pending fetch would list the branch before its force push, and the commit would never be fetched by id.
+        lab.until_mirrored().await;
         let (hidden, force_pushed) = (hidden_commit(&lab, &node.name).await, lab.push("refs/heads/topic").await);
         lab.at_origin(&["update-ref", "refs/heads/topic", "main"]).await;
         for id in [hidden, force_pushed] {
