@@ -42,6 +42,8 @@ pub(crate) enum Disturbance {
     Deployment,
     /// The machine with this number is paused, stopping or off.
     Machine(usize),
+    /// A machine is paused or slow, other than the one with this number.
+    PauseBeside(usize),
     /// The machine with this number counts some member as dead.
     Suspicion(usize),
     /// The reader has rightly declared the writer dead, and has not met it since, for example because they are paused in turn. Neither

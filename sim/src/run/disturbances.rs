@@ -36,6 +36,9 @@ impl Run {
             if !machine.is_well() {
                 present.push(Disturbance::Machine(number));
             }
+            if self.cluster.machines.iter().any(|other| other.name != machine.name && other.is_held_up()) {
+                present.push(Disturbance::PauseBeside(number));
+            }
             if self.cluster.machines.iter().any(|other| machine.sees_dead(other)) {
                 present.push(Disturbance::Suspicion(number));
             }

@@ -62,8 +62,8 @@ impl Local {
         let context = &self.shared().context;
         let began = context.began();
         let registered_until = self.shared().lifecycle.registered_until.load().map(|until| until - began);
-        let Renewal { until, has_returned } = standing.renew(context.uptime(), &group, registered_until);
-        if has_returned {
+        let Renewal { until, must_drop_values } = standing.renew(context.uptime(), &group, registered_until);
+        if must_drop_values {
             self.store.remove(&Invalidated::All);
         }
         let label = if standing.is_complete(&group) { group.digest } else { NO_GROUP };

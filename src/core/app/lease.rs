@@ -12,15 +12,17 @@
 //!
 //! **An interrupted member distrusts its own view.** Those that seem dead may only have gone unheard, and those that seem absent may
 //! have come back. It is *in doubt* until another member has confirmed those deaths, and each absent one its absence.
+//! If those that could have invalidated without it [are gone](witnesses), it drops its values.
 
 mod gaps;
 mod registration;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use self::{gaps::Gaps, registration::Registration};
+use self::{gaps::Gaps, registration::Registration, witnesses::Witnesses};
 use super::{
     coherence::Coherence,
     group::{Group, Participant},
@@ -48,8 +50,8 @@ pub(crate) enum Access {
 pub(crate) struct Renewal {
     /// The end of the lease, if there is one.
     pub(crate) until: Option<Duration>,
-    /// Whether an absence has ended. The values have to be dropped before the lease is used.
-    pub(crate) has_returned: bool,
+    /// Whether the values have to be dropped before the lease is used: an absence has ended, or nobody can tell what a gap has hidden.
+    pub(crate) must_drop_values: bool,
 }
 
 /// What a member's lease is based on. Times are on any monotonic clock.
@@ -60,6 +62,7 @@ pub(crate) struct Standing {
     pub(crate) registration: Registration,
     phase: Phase,
     gaps: Gaps,
+    witnesses: Witnesses,
     /// The other members of the group as last seen, with the absent ones.
     others: BTreeSet<Participant>,
     idle_timeout: Duration,
@@ -85,6 +88,7 @@ impl Standing {
             registration: Registration::default(),
             phase: Phase::Steady { silent: BTreeSet::new() },
             gaps: Gaps::new(now, profile),
+            witnesses: Witnesses::default(),
             others: BTreeSet::new(),
             idle_timeout: profile.idle_timeout,
             without_lease_since: None,
@@ -99,6 +103,10 @@ impl Standing {
         let has_registered_again = self.registration.notice(now, registered_until);
         let is_absent = self.is_absent(group) || group.absent_self().is_some();
         let has_returned = !is_absent && matches!(self.phase, Phase::Absent { .. });
+        // With etcd, nobody skips a member whose record exists.
+        if has_had_gap && (!has_etcd || has_registered_again || self.registration.has_expired()) {
+            self.witnesses.note_gap(self.coherence.peers(), was_long_away);
+        }
         if is_absent {
             self.phase = Phase::Absent { unmet: self.take_unmet() };
         } else if has_had_gap || has_registered_again || has_returned {
@@ -112,7 +120,8 @@ impl Standing {
         let until = self.registration.limit(self.gaps.lease_end(now), group, registered_until);
         let until = (now < until && self.is_up_to_date(group)).then_some(until);
         self.without_lease_since = until.is_none().then(|| self.without_lease_since.unwrap_or(now));
-        Renewal { until, has_returned }
+        let has_lost_witness = until.is_some() && self.dismiss_witnesses(group);
+        Renewal { until, must_drop_values: has_returned || has_lost_witness }
     }
 
     /// Returns what a read does, as of the last renewal.
@@ -170,11 +179,19 @@ impl Standing {
     /// Records the end of a comparison that began in `epoch`. `peer` has agreed on who is dead.
     pub(crate) fn verified(&mut self, peer: &Participant, epoch: u64) {
         self.coherence.verified(peer, epoch);
-        if let Phase::Interrupted { unmet, .. } = &mut self.phase
-            && epoch == self.coherence.unverified().1
-        {
+        if epoch != self.coherence.unverified().1 {
+            return;
+        }
+        self.witnesses.note_comparison(peer);
+        if let Phase::Interrupted { unmet, .. } = &mut self.phase {
             unmet.retain(|other| other != peer && self.others.contains(other));
         }
+    }
+
+    /// Stops waiting for witnesses. Returns whether one is missing that may have invalidated, which a joining member has not.
+    fn dismiss_witnesses(&mut self, group: &Group) -> bool {
+        let is_joining = |peer: &Participant| self.others.contains(peer) && group.is(&peer.node, MemberState::Joining);
+        !std::mem::take(&mut self.witnesses).missing().all(is_joining)
     }
 
     /// Returns those that were unmet so far, and all that it has seen last.

@@ -269,7 +269,7 @@ impl Service for CacheMember {
         let member = &mut world.nodes[me].service;
         let renewal = member.standing.renew(world.now, &group, None);
         member.standing.coherence.forget_epoch();
-        member.has_old_value &= !renewal.has_returned;
+        member.has_old_value &= !renewal.must_drop_values;
         member.has_old_value |= renewal.until.is_some() && world.confirmed.is_empty();
         if renewal.until.is_some() && !world.confirmed.is_empty() && world.must_hide_value(me) {
             return Err("a read is stale");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::env::{
-    Disturbance::{Crash, Estranged, Etcd, Machine, Members, Network, Pause, Suspicion},
+    Disturbance::{Crash, Estranged, Etcd, Machine, Members, Network, Pause, PauseBeside, Suspicion},
     Env, FaultClass,
 };
 
@@ -43,9 +43,9 @@ pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began:
     if env.had(&[Network], began.saturating_sub(AFTERMATH)) {
         return 0;
     }
-    // A member that was skipped learns of it only from one that still runs.
+    // A member that was skipped learns of it only from one that still runs, unless the cause was its own pause.
     let is_binding = |invalidation: &&Invalidation| {
-        !env.had(&[Network, Etcd, Pause], invalidation.began.saturating_sub(AFTERMATH))
+        !env.had(&[Network, Etcd, PauseBeside(env.machine())], invalidation.began.saturating_sub(AFTERMATH))
             || !env.had(&[Machine(invalidation.machine)], invalidation.began.min(began.saturating_sub(AFTERMATH)))
     };
     let is_in_reach = |invalidation: &&Invalidation| {

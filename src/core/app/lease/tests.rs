@@ -13,14 +13,14 @@ struct Node {
     group: Group,
     now: Duration,
     registered_until: Option<Duration>,
-    returns: u32,
+    drops: u32,
 }
 
 impl Node {
     /// Returns a member that has compared numbers with peers in these states.
     fn beside(peers: &[MemberState]) -> Self {
         let standing = Standing::new(Duration::ZERO, &Profile::lan(), 1 << 20);
-        let mut node = Self { standing, group: group(peers), now: Duration::ZERO, registered_until: None, returns: 0 };
+        let mut node = Self { standing, group: group(peers), now: Duration::ZERO, registered_until: None, drops: 0 };
         node.renew();
         node.compare();
         node
@@ -28,7 +28,7 @@ impl Node {
 
     fn renew(&mut self) -> Access {
         let lease = self.standing.renew(self.now, &self.group, self.registered_until);
-        self.returns += u32::from(lease.has_returned);
+        self.drops += u32::from(lease.must_drop_values);
         let access = self.standing.access(&self.group);
         assert_eq!(lease.until.is_some(), access == Access::Granted);
         access
@@ -173,11 +173,11 @@ fn a_member_that_steps_aside_serves_nothing_and_drops_its_values_when_it_returns
     for announced in ["aside", "aside,absent:cache:a:1:"] {
         node.group = group_announcing(announced, &[Serving]);
         assert_eq!(node.compare(), Access::Bypass);
-        assert!(node.standing.is_absent(&node.group) && node.returns == 0);
+        assert!(node.standing.is_absent(&node.group) && node.drops == 0);
     }
     assert_eq!(node.see(&[Serving]), Access::Wait);
     assert_eq!(node.compare(), Access::Granted);
-    assert!(!node.standing.is_absent(&node.group) && node.returns == 1);
+    assert!(!node.standing.is_absent(&node.group) && node.drops == 1);
 }
 
 #[test]
@@ -242,5 +242,42 @@ fn a_returned_peer_that_does_not_reply_holds_up_only_a_member_that_has_stalled_t
         assert!(!node.standing.is_complete(&node.group));
         node.compare();
         assert!(node.standing.is_complete(&node.group));
+    }
+}
+
+#[test]
+fn a_member_drops_its_values_if_those_that_may_have_skipped_it_are_gone() {
+    let drops = |gap_ms, later: &[MemberState]| {
+        let mut node = Node::beside(&[Serving, Serving]);
+        node.stand_still(gap_ms);
+        node.see(later);
+        node.compare();
+        assert_eq!(node.run(20_000), Access::Granted);
+        node.drops
+    };
+    for gone in [Dead, Left] {
+        assert_eq!([700, 2_000, 3_000].map(|gap_ms| drops(gap_ms, &[gone, gone])), [0, 1, 1]);
+        assert_eq!([700, 2_000, 3_000].map(|gap_ms| drops(gap_ms, &[Serving, gone])), [0, 0, 1]);
+    }
+    assert_eq!(drops(60_000, &[Serving, Serving]), 0);
+}
+
+#[test]
+fn a_peer_that_appears_after_a_gap_is_no_witness_of_it() {
+    let mut node = Node::beside(&[Serving]);
+    node.stand_still(2_000);
+    node.see(&[Left, Serving]);
+    node.stand_still(2_000);
+    assert_eq!((node.compare(), node.drops), (Access::Granted, 1));
+}
+
+#[test]
+fn with_etcd_only_a_gap_beyond_the_record_needs_witnesses() {
+    for (registered_ms, drops) in [(10_000, 0), (4_000, 1)] {
+        let mut node = Node::beside(&[Serving]);
+        node.registered_until = Some(Duration::from_millis(registered_ms));
+        node.stand_still(5_000);
+        node.registered_until = Some(Duration::MAX);
+        assert_eq!((node.see(&[Dead]), node.drops), (Access::Granted, drops));
     }
 }
