@@ -19,7 +19,7 @@ pub(super) const DECODED_DEPTH_MAX: usize = ENVELOPED_DEPTH_MAX as usize + 8;
 /// Without optimization, a decoder takes several KiB for each level, and a thread of tokio has 2 MiB.
 const LARGE_STACK_BYTES: usize = 64 << 20;
 /// The capacity with which an encoding starts.
-const USUAL_BYTES: usize = 32;
+pub(super) const USUAL_BYTES: usize = 32;
 /// Ends a list or a map of unknown length. A type need not read it.
 const CBOR_BREAK: u8 = 0xff;
 

@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     digest::{self, Digest, PartDigest},
-    format::{self, DEPTH_MAX, ENVELOPED_DEPTH_MAX, Format},
+    format::{self, DEPTH_MAX, ENVELOPED_DEPTH_MAX, Format, USUAL_BYTES},
     walk::Walkable,
 };
 
@@ -15,12 +15,12 @@ use super::{
 const ORDER_TRIALS: usize = 24;
 
 trait Encodable: Walkable {
-    fn encode(&self, format: Format) -> Result<Bytes, String>;
+    fn encode(&self, format: Format, capacity: usize) -> Result<Bytes, String>;
 }
 
 impl<T: Serialize> Encodable for T {
-    fn encode(&self, format: Format) -> Result<Bytes, String> {
-        format.encode(self)
+    fn encode(&self, format: Format, capacity: usize) -> Result<Bytes, String> {
+        format.encode_with_capacity(self, capacity).map(Bytes::from)
     }
 }
 
@@ -95,7 +95,14 @@ impl<'a> Original<'a> {
     /// Encodes the value without decoding it.
     pub(crate) fn encode_in(&self, format: Format) -> Result<Bytes, String> {
         self.check_depth()?;
-        self.value.encode(format)
+        self.value.encode(format, USUAL_BYTES)
+    }
+
+    /// Like [`Self::encode_in`], with the format of an `earlier` encoding, and with room for a little more than that.
+    pub(crate) fn encode_like(&self, earlier: &[u8]) -> Result<Bytes, String> {
+        self.check_depth()?;
+        let (format, _) = format::split(earlier)?;
+        self.value.encode(format, earlier.len() + earlier.len() / 8 + USUAL_BYTES / 2)
     }
 
     /// Encodes the value in the first format that keeps it. `draft` is a result of [`Self::encode_in`], which then is not repeated.

@@ -65,6 +65,8 @@ pub(super) struct Local {
     loads: Mutex<Loads>,
     pub(super) warnings: Warnings,
     pub(super) id: ServiceId,
+    /// `id` as text, which each load needs.
+    task_service: Arc<str>,
     pub(super) store: Store,
     /// The misses in progress, by the serial of their ticket.
     pub(super) flights: SingleFlight<(u64, Stage), Loaded>,
@@ -161,6 +163,7 @@ impl Local {
             loads: Mutex::default(),
             warnings: Warnings::default(),
             id: settings.id(),
+            task_service: settings.id().to_string().into(),
             home,
             settings,
             loaders,
@@ -235,7 +238,7 @@ impl Local {
     }
 
     pub(super) fn task_id(&self, id: &[u8]) -> TaskId {
-        TaskId { service: self.id.to_string(), key: ring_key(id) }
+        TaskId { service: self.task_service.clone(), key: ring_key(id) }
     }
 
     /// Sends a call about the key `id`. Returns `None` if it gets no reply.

@@ -174,7 +174,11 @@ fn path<C: Call>(service: &str, version: u16) -> String {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    let mut bytes = Vec::with_capacity(128);
+    encode_with_capacity(message, 128)
+}
+
+pub(crate) fn encode_with_capacity(message: &impl Serialize, capacity: usize) -> Bytes {
+    let mut bytes = Vec::with_capacity(capacity);
     ciborium::into_writer(message, &mut bytes).expect("calls and replies are plain data");
     bytes.into()
 }

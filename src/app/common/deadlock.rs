@@ -36,7 +36,7 @@ tokio::task_local! {
 /// Names the actor or the loader of a key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct TaskId {
-    pub(crate) service: String,
+    pub(crate) service: Arc<str>,
     pub(crate) key: Key,
 }
 

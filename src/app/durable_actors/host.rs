@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     app::{
-        common::{CurrentGroup, Home, meter::Meter},
+        common::{CurrentGroup, Home, deadlock::TaskId, meter::Meter},
         key_actors::Intake,
     },
     client::Client,
@@ -62,6 +62,8 @@ pub(super) struct Host {
     pub(super) warnings: Warnings,
     /// Notified when the last instance has ended.
     pub(super) emptied: Notify,
+    /// The type's id as text, which each call needs.
+    task_service: Arc<str>,
     group: CurrentGroup,
     table: Mutex<Table>,
 }
@@ -140,6 +142,7 @@ impl Host {
             backlog: Mutex::default(),
             neighbours: Mutex::default(),
             withdrawals: Withdrawals::default(),
+            task_service: settings.protocol.service_id().to_string().into(),
             group: CurrentGroup::new(&home.shared, settings.protocol.service_id()),
             warnings: Warnings::default(),
             emptied: Notify::new(),
@@ -251,6 +254,10 @@ impl Host {
 
     pub(super) fn group(&self) -> Arc<Group> {
         self.group.load(self.shared())
+    }
+
+    pub(super) fn task_id(&self, key: &Key) -> TaskId {
+        TaskId { service: self.task_service.clone(), key: key.clone() }
     }
 
     pub(super) fn name(&self) -> &'static str {

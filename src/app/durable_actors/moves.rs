@@ -47,7 +47,7 @@ impl Host {
     /// Waits until no other live host runs the actor of `key`.
     pub(super) async fn claim(&self, key: &Key) {
         let mut retry = Retry::default();
-        let task = self.settings.protocol.task_id(key);
+        let task = self.task_id(key);
         let mut delegated = Vec::new();
         loop {
             let group = {

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// The size of a record beside its fields and its state.
+const ENVELOPE_BYTES: usize = 48;
+
 /// A state as it was saved, perhaps by an earlier version of its type.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -137,7 +140,8 @@ pub(super) fn decode_message<T: Serialize + DeserializeOwned + Send>(body: &[u8]
 
 fn build_record(version: u16, value: &Original<'_>, state: Bytes) -> Bytes {
     let fields = needed::fields(value, &state);
-    calls::encode(&OldState { version, fields, state })
+    let capacity = ENVELOPE_BYTES + fields.size_bytes() + state.len();
+    calls::encode_with_capacity(&OldState { version, fields, state }, capacity)
 }
 
 /// The latest state of an actor. It shows whether a call has changed the value, and undoes one that fails.
@@ -191,7 +195,7 @@ impl Snapshot {
     ///
     /// An unchanged value is not decoded.
     pub(super) fn update(&mut self, version: u16, value: &Original<'_>) -> Result<Option<Bytes>, String> {
-        let draft = Format::of(&self.state).and_then(|format| value.encode_in(format).ok());
+        let draft = value.encode_like(&self.state).ok();
         if value.digest() == self.digest && draft.as_ref().is_some_and(|draft| value::is_same(draft, &self.state)) {
             return Ok(None);
         }

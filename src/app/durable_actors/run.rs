@@ -76,14 +76,15 @@ impl InUse {
         let context = Context::new(actor, run, outbox, message.cloned(), cause.idempotency_key());
         // Nobody learns the outcome of a message.
         let has_changed_others = || message.is_none() && context.run.may_have_changed_others();
-        let task = Task::new(host.shared(), &host.home.waits, host.settings.protocol.task_id(&self.key));
+        let task = Task::new(host.shared(), &host.home.waits, host.task_id(&self.key));
         let is_plain_call = matches!(cause, Cause::Call | Cause::Read);
         let busy = self.activity.begin_handler(host.shared().context.uptime());
         let handler = task.run(context.run.scope(isolated(state.apply(&*host.behavior, request, &cause, &context))));
         let applied = tokio::select! {
             biased;
             applied = handler.instrument(spans::actor(&span, host.name(), &self.key)).instrument(span.clone()) => applied,
-            reason = self.overdue(&cause) => {
+            // Most handlers return at once, so this is built only when it is polled.
+            reason = async { Box::pin(self.overdue(&cause)).await } => {
                 // A shutdown is no outcome of the request, so the next host handles that again.
                 if !is_plain_call && host.shared().context.services.departing.is_cancelled() {
                     if let Some(read) = basis {

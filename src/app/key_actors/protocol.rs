@@ -78,7 +78,7 @@ impl Protocol {
     }
 
     pub(crate) fn task_id(&self, key: &Key) -> TaskId {
-        TaskId { service: self.service_id().to_string(), key: key.clone() }
+        TaskId { service: self.service_id().to_string().into(), key: key.clone() }
     }
 
     /// Adds the actor of `key` to the end of an error, because programs may match its start.

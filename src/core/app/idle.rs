@@ -1,22 +1,19 @@
 //! The durable actors that have no call, bounded by their memory (pure). The least recently used go first.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
-use hashbrown::HashMap;
+use hashlink::LinkedHashMap;
 
 use crate::key::Key;
 
 /// The memory of an entry beside its key and its state.
 const ENTRY_BYTES: u64 = 400;
 
-/// Every call removes an entry and adds it again, so neither compares keys in a tree.
 #[derive(Debug)]
 pub(crate) struct IdleTable<V> {
-    entries: HashMap<Key, IdleEntry<V>, FixedState>,
-    /// Each key with the time of its last use, by the number of that use.
-    by_use: BTreeMap<u64, (Key, Duration)>,
-    uses: u64,
+    /// In the order of their last use. Every call removes an entry and adds it again.
+    entries: LinkedHashMap<Key, IdleEntry<V>, FixedState>,
     bytes: u64,
     bytes_max: u64,
 }
@@ -25,14 +22,13 @@ pub(crate) struct IdleTable<V> {
 struct IdleEntry<V> {
     value: V,
     bytes: u64,
-    last_use: u64,
+    last_use: Duration,
 }
 
 impl<V> IdleTable<V> {
     /// `seed` should be random, because the application's users may choose ids.
     pub(crate) fn new(bytes_max: u64, seed: u64) -> Self {
-        let entries = HashMap::with_hasher(FixedState::with_seed(seed));
-        Self { entries, by_use: BTreeMap::new(), uses: 0, bytes: 0, bytes_max }
+        Self { entries: LinkedHashMap::with_hasher(FixedState::with_seed(seed)), bytes: 0, bytes_max }
     }
 
     /// Adds a value of `value_bytes`, and returns those that it displaces. One that exceeds the whole table displaces nothing.
@@ -50,15 +46,12 @@ impl<V> IdleTable<V> {
             displaced.push(oldest);
         }
         self.bytes += bytes;
-        self.uses += 1;
-        self.by_use.insert(self.uses, (key.clone(), now));
-        self.entries.insert(key, IdleEntry { value, bytes, last_use: self.uses });
+        self.entries.insert(key, IdleEntry { value, bytes, last_use: now });
         displaced
     }
 
     pub(crate) fn remove(&mut self, key: &Key) -> Option<V> {
         let entry = self.entries.remove(key)?;
-        self.by_use.remove(&entry.last_use);
         self.bytes -= entry.bytes;
         Some(entry.value)
     }
@@ -77,12 +70,12 @@ impl<V> IdleTable<V> {
     }
 
     pub(crate) fn keys(&self) -> Vec<Key> {
-        self.by_use.values().map(|(key, _)| key.clone()).collect()
+        self.entries.keys().cloned().collect()
     }
 
     fn remove_oldest(&mut self, used_by: Duration) -> Option<V> {
-        let (key, _) = self.by_use.values().next().filter(|(_, used)| *used <= used_by)?.clone();
-        self.remove(&key)
+        let (key, _) = self.entries.front().filter(|(_, entry)| entry.last_use <= used_by)?;
+        self.remove(&key.clone())
     }
 }
 
