@@ -1,4 +1,4 @@
-//! The compared caches, each as three read-through clients of one slow database.
+//! The compared caches, each as several read-through clients of one slow database.
 
 use std::{
     process::Stdio,
@@ -16,13 +16,13 @@ use datad_gossip::{
     provider::{BoxError, async_trait},
     testing::Cluster,
 };
+use futures::future::try_join_all;
 use groupcache::{Groupcache, ValueLoader};
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 use tokio::process::{Child, Command};
 use tonic::transport::{Server, server::TcpIncoming};
 
-pub const NODES: usize = 3;
-pub const VALUE_BYTES: usize = 256;
+const VALUE_BYTES: usize = 256;
 /// What an entry counts towards `max_bytes`, so that all systems hold equally many.
 const ENTRY_BYTES: u64 = 548;
 const TTL: Duration = Duration::from_secs(3_600);
@@ -35,18 +35,33 @@ async fn load(key: &str) -> String {
     format!("{key:VALUE_BYTES$}")
 }
 
+/// One query for many keys takes as long as that for one.
+async fn load_many(keys: Vec<String>) -> Vec<(String, String)> {
+    LOADS.fetch_add(keys.len() as u64, Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    keys.into_iter().map(|key| (key.clone(), format!("{key:VALUE_BYTES$}"))).collect()
+}
+
 pub trait Reader: Clone + Send + 'static {
     #[expect(clippy::ptr_arg, reason = "the caches' key type is String")]
     fn read(&mut self, key: &String) -> impl Future<Output = Result<Arc<String>>> + Send;
+
+    /// A system without a call for that reads the keys concurrently.
+    fn read_many(&mut self, keys: &[String]) -> impl Future<Output = Result<Vec<Arc<String>>>> + Send {
+        try_join_all(keys.iter().map(|key| {
+            let mut reader = self.clone();
+            async move { reader.read(key).await }
+        }))
+    }
 }
 
-/// Starts nodes that hold `entries` each.
-pub async fn datad(entries: u64, replicas: usize) -> Result<(Cluster, Vec<impl Reader>)> {
+/// Starts nodes that hold `entries` each, with two replicas.
+pub async fn datad(nodes: usize, entries: u64) -> Result<(Cluster, Vec<impl Reader>)> {
     let cache = Cache::<String, String>::builder("values").ttl(TTL).max_bytes(entries * ENTRY_BYTES);
+    let cache = cache.batch_loader(|keys, _| async move { anyhow::Ok(load_many(keys).await) });
     let cache = cache.loader(|key, _| async move { anyhow::Ok(Some(load(&key).await)) });
     let registered = cache.clone();
-    let config = NodeConfig { replicas, ..NodeConfig::default() };
-    let cluster = Cluster::with_config(NODES, config, move |_, node| node.cache(&registered)).await?;
+    let cluster = Cluster::with_config(nodes, NodeConfig::default(), move |_, node| node.cache(&registered)).await?;
     let readers = cluster.clients().iter().map(|client| cache.at(client)).collect();
     Ok((cluster, readers))
 }
@@ -54,6 +69,10 @@ pub async fn datad(entries: u64, replicas: usize) -> Result<(Cluster, Vec<impl R
 impl Reader for Cache<String, String> {
     async fn read(&mut self, key: &String) -> Result<Arc<String>> {
         self.get(key).await?.context("no value")
+    }
+
+    async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Arc<String>>> {
+        self.get_many(keys).await?.into_iter().collect::<Option<_>>().context("no value")
     }
 }
 
@@ -69,9 +88,9 @@ impl ValueLoader for Database {
 }
 
 /// Starts nodes that hold all of their own keys, and `hot_entries` of the others.
-pub async fn groupcache(hot_entries: u64) -> Result<Vec<impl Reader>> {
+pub async fn groupcache(count: usize, hot_entries: u64) -> Result<Vec<impl Reader>> {
     let mut nodes = Vec::new();
-    for _ in 0..NODES {
+    for _ in 0..count {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
         let node = Groupcache::builder(incoming.local_addr()?.into(), Database).hot_cache(moka(hot_entries)).build();
         tokio::spawn(Server::builder().add_service(node.grpc_service()).serve_with_incoming(incoming));
@@ -90,13 +109,13 @@ impl Reader for Groupcache<Arc<String>> {
 }
 
 /// Starts one server without a size limit, and a pipelined connection for each node.
-pub async fn redis() -> Result<(Child, Vec<impl Reader>)> {
+pub async fn redis(nodes: usize) -> Result<(Child, Vec<impl Reader>)> {
     let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let mut command = Command::new("redis-server");
     command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()]);
     let mut server = command.stdout(Stdio::null()).kill_on_drop(true).spawn().context("cannot run redis-server")?;
     let (client, mut readers) = (redis::Client::open(("127.0.0.1", port))?, Vec::new());
-    while readers.len() < NODES {
+    while readers.len() < nodes {
         tokio::time::sleep(Duration::from_millis(50)).await;
         anyhow::ensure!(server.try_wait()?.is_none(), "redis-server has exited");
         readers.extend(client.get_multiplexed_async_connection().await.ok());
@@ -112,6 +131,21 @@ impl Reader for MultiplexedConnection {
         let value = load(key).await;
         self.set_ex::<_, _, ()>(key, &value, TTL.as_secs()).await?;
         Ok(value.into())
+    }
+
+    async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Arc<String>>> {
+        let mut values: Vec<Option<String>> = self.mget(keys).await?;
+        let missing = Vec::from_iter((0..keys.len()).filter(|place| values[*place].is_none()));
+        if !missing.is_empty() {
+            let loaded = load_many(missing.iter().map(|place| keys[*place].clone()).collect()).await;
+            let mut writes = redis::pipe();
+            for (place, (key, value)) in missing.into_iter().zip(loaded) {
+                writes.set_ex(key, &value, TTL.as_secs()).ignore();
+                values[place] = Some(value);
+            }
+            writes.exec_async(self).await?;
+        }
+        Ok(values.into_iter().flatten().map(Arc::new).collect())
     }
 }
 
