@@ -224,7 +224,7 @@ impl Host {
         let mut dead = group.view.members().filter(|member| member.state == MemberState::Dead);
         self.behavior.has_state
             && unchanged_for < self.home.grace_period
-            && dead.any(|member| member.services().any(|(name, _)| name == service))
+            && dead.any(|member| !member.versions_of(&service).is_empty())
     }
 
     /// Changes the entry of `key`. `change` has to wake the driver of a new one.

@@ -369,9 +369,7 @@ pub(crate) fn check_type(client: &Client, protocol: &Protocol, group: &Group, ke
             || view.ring().nodes().contains(&it.name)
     });
     let mut hosts = present.filter(|member| !member.observer);
-    if group.is(view.me(), MemberState::Joining)
-        || hosts.any(|host| host.services().any(|other| other == (&id.name, id.version)))
-    {
+    if group.is(view.me(), MemberState::Joining) || hosts.any(|host| host.versions_of(&id.name).contains(&id.version)) {
         return Ok(());
     }
     let Some(member) = view.alive().find(|member| !member.observer) else {

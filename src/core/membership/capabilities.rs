@@ -1,5 +1,11 @@
 //! What a member can do (pure). A feature that involves other members stays off until they announce it.
 
+use std::{
+    collections::BTreeSet,
+    ops::Bound,
+    sync::{Arc, OnceLock},
+};
+
 /// A feature that the last release lacks, or a state of a member, by its name in gossip.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Capability<'a>(pub(crate) &'a str);
@@ -24,6 +30,8 @@ impl Capability<'static> {
     /// Refuses a handler's plain call that would change a durable actor, and compares ids with the stored ones. Only a node with
     /// services announces it.
     pub(crate) const GUARDS: Self = Self("guards");
+    /// Its caches take pushed replicas and searches for many keys, and report their handoffs. Only a node with services announces it.
+    pub(crate) const PUSHES: Self = Self("pushes");
     /// See [`Member::is_aside`](super::Member::is_aside). This changes while the node runs.
     pub(crate) const ASIDE: Self = Self("aside");
     /// Announces [`Capability::NO_ACTORS`] only because it is aside.
@@ -31,16 +39,45 @@ impl Capability<'static> {
 }
 
 /// A set of capabilities, separated by commas. Unknown ones are kept.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Capabilities(pub(super) String);
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Capabilities {
+    text: Arc<str>,
+    /// Each actor type and cache is one of them, and looks up others. So they are sorted when that first happens.
+    sorted: Arc<OnceLock<BTreeSet<Box<str>>>>,
+}
 
 impl Capabilities {
+    pub(super) fn new(text: &str) -> Self {
+        Self { text: text.into(), sorted: Arc::default() }
+    }
+
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
     pub(crate) fn has(&self, capability: Capability<'_>) -> bool {
-        self.0.split(',').any(|name| name == capability.0)
+        self.sorted().contains(capability.0)
     }
 
     /// Returns the number in the capability that starts with `prefix`.
     pub(super) fn number(&self, prefix: &str) -> Option<u64> {
-        self.0.split(',').find_map(|name| name.strip_prefix(prefix)?.parse().ok())
+        self.starting_with(prefix).find_map(|name| name[prefix.len()..].parse().ok())
+    }
+
+    pub(super) fn starting_with(&self, prefix: &str) -> impl Iterator<Item = &str> {
+        let later = self.sorted().range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        later.map(|name| &**name).take_while(move |name| name.starts_with(prefix))
+    }
+
+    fn sorted(&self) -> &BTreeSet<Box<str>> {
+        self.sorted.get_or_init(|| self.text.split(',').map(Box::from).collect())
     }
 }
+
+impl PartialEq for Capabilities {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for Capabilities {}

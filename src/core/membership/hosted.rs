@@ -51,6 +51,7 @@ impl Services {
             (Capability::DISPOSABLE, self.is_disposable),
             (Capability(EXPECTED_BY_0_7_OF_SERVICES), has_services),
             (Capability::GUARDS, has_services && !self.is_previous_release),
+            (Capability::PUSHES, has_services && !self.is_previous_release),
             (Capability::REMOVALS, !self.is_previous_release),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(capability, _)| capability.0.to_owned());
@@ -64,9 +65,15 @@ impl Member {
         self.capabilities.number(&service.idle_capability(""))
     }
 
+    /// Returns its versions of the service `name`.
+    pub(crate) fn versions_of(&self, name: &str) -> BTreeSet<u16> {
+        let prefix = format!("{name}/");
+        self.capabilities.starting_with(&prefix).filter_map(|id| id[prefix.len()..].parse().ok()).collect()
+    }
+
     /// Lists the names and versions of its services.
     pub(crate) fn services(&self) -> impl Iterator<Item = (&str, u16)> {
-        let ids = self.capabilities.0.split(',').filter_map(|capability| capability.rsplit_once('/'));
+        let ids = self.capabilities.text().split(',').filter_map(|capability| capability.rsplit_once('/'));
         ids.filter_map(|(name, version)| Some((name, version.parse().ok()?)))
     }
 }

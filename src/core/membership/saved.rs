@@ -77,7 +77,7 @@ impl SavedMember {
             address: Some(member.address).filter(|address| !address.ip().is_unspecified()),
             http: member.http.clone(),
             serves: member.serves.to_text(),
-            capabilities: Some(member.capabilities.0.clone()),
+            capabilities: Some(member.capabilities.text().to_owned()),
             is_off_ring,
             absence,
         }
@@ -97,7 +97,7 @@ impl SavedMember {
             observer: false,
             serves: Serves::parse(&self.serves),
             serves_other: false,
-            capabilities: Capabilities(self.capabilities.clone().unwrap_or_default()),
+            capabilities: Capabilities::new(self.capabilities.as_deref().unwrap_or_default()),
             version: None,
         }
     }

@@ -77,7 +77,7 @@ impl SharedSettings {
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {
-        Capabilities(self.0.get(CAPABILITIES).cloned().unwrap_or_default())
+        Capabilities::new(self.0.get(CAPABILITIES).map_or("", String::as_str))
     }
 
     /// Returns the form that gossip carries: lines `NAME=VALUE`.

@@ -90,7 +90,7 @@ impl Substitute {
 }
 
 fn can_replace(member: &Member, me: &Member) -> bool {
-    member.is_eligible() && me.services().all(|service| member.services().any(|other| other == service))
+    member.is_eligible() && me.services().all(|(name, version)| member.versions_of(name).contains(&version))
 }
 
 impl Stalls {

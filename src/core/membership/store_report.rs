@@ -62,7 +62,12 @@ impl StoreReport {
 impl Member {
     /// Lists its durable actor types, each with its report.
     pub(crate) fn stores(&self) -> impl Iterator<Item = (&str, StoreReport)> {
-        self.capabilities.0.split(',').filter_map(StoreReport::parse)
+        self.capabilities.text().split(',').filter_map(StoreReport::parse)
+    }
+
+    pub(crate) fn store_of(&self, actor: &str) -> Option<StoreReport> {
+        let (_, report) = self.capabilities.starting_with(&format!("store:{actor}:")).find_map(StoreReport::parse)?;
+        Some(report)
     }
 }
 

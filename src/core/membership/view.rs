@@ -369,7 +369,7 @@ mod tests {
                 observer: false,
                 serves: Default::default(),
                 serves_other: false,
-                capabilities: Capabilities(Capability::REMOVALS.0.to_owned()),
+                capabilities: Capabilities::new(Capability::REMOVALS.0),
                 degraded: None,
                 version: None,
             }
@@ -388,7 +388,7 @@ mod tests {
             for (number, (state, more)) in members.iter().enumerate() {
                 let mut member = Member::example(name(number), *state);
                 member.address.set_port(number as u16);
-                member.capabilities.0 += &format!(",{more}");
+                member.capabilities = Capabilities::new(&format!("{},{more}", member.capabilities.text()));
                 all.insert(name(number), member);
             }
             let ring = Ring::build(all.keys().map(|name| (name.clone(), 100)), RingOptions::default());
