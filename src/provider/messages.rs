@@ -213,12 +213,22 @@ impl Handlers {
         self
     }
 
-    /// Registers a handler for an internal call with its own encoding. Each call has a task, which ends with its caller.
-    pub(crate) fn on_bytes<A>(mut self, path: String, handle: impl Fn(Key, &[u8]) -> A + Send + Sync + 'static) -> Self
+    /// Registers a handler for an internal call with its own encoding. What is left of a call gets a task, which ends with its caller.
+    pub(crate) fn on_bytes<A>(
+        mut self,
+        path: String,
+        handle: impl Fn(Key, &[u8]) -> CallProgress<Bytes, A> + Send + Sync + 'static,
+    ) -> Self
     where
         A: Future<Output = Bytes> + Send + 'static,
     {
-        let serve = move |key, bytes: &[u8], address| Ok(reply_from_task(Box::pin(handle(key, bytes)), address));
+        let serve = move |key, bytes: &[u8], address: ReturnAddress| match handle(key, bytes) {
+            CallProgress::Done(reply) => {
+                address.accept().reply(reply);
+                Ok(Accepted::default())
+            }
+            CallProgress::Left(reply) => Ok(reply_from_task(Box::pin(reply), address)),
+        };
         self.0.insert(path, Handler::Service(Arc::new(serve)));
         self
     }
@@ -288,6 +298,13 @@ impl Handlers {
 /// Runs a function that decodes a message. Deserialization is application code too, and may panic.
 fn decoding<T>(start: impl FnOnce() -> Result<T, String>) -> Result<T, Unhandled> {
     catch_unwind(AssertUnwindSafe(start)).map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
+}
+
+/// How far a service has got with a call, without waiting.
+pub(crate) enum CallProgress<Reply, Rest> {
+    Done(Reply),
+    /// This needs a task.
+    Left(Rest),
 }
 
 fn reply_from_task(reply: BoxFuture<'static, Bytes>, address: ReturnAddress) -> Accepted {

@@ -88,7 +88,8 @@ pub(crate) use self::{
     freshness::{CHECKED, DELETED, FRESH, LISTED, REVOKED, STALE_PREFIX},
     header_names::BLOCK_MAP,
     messages::{
-        CBOR, MessageType, ToHandler, Unhandled, failure_line, is_name, refusal, reply_line, success_line, type_of,
+        CBOR, CallProgress, MessageType, ToHandler, Unhandled, failure_line, is_name, refusal, reply_line,
+        success_line, type_of,
     },
     mount::{
         Answer, Cluster, FallbackKind, FetchQuota, HEADER, MountError, OriginProbe, OriginState, OriginVerdict,

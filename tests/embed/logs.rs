@@ -6,6 +6,7 @@ use std::{
 };
 
 use tracing::{Level, subscriber::DefaultGuard};
+use tracing_subscriber::{filter::Targets, layer::SubscriberExt};
 
 pub(crate) struct Warnings {
     text: Text,
@@ -17,11 +18,20 @@ struct Text(Arc<Mutex<Vec<u8>>>);
 
 impl Warnings {
     pub(crate) fn collect() -> Self {
+        Self::with_filter(Targets::new())
+    }
+
+    /// Also collects all other lines of `module`.
+    pub(crate) fn with_traces_of(module: &str) -> Self {
+        Self::with_filter(Targets::new().with_target(module, Level::TRACE))
+    }
+
+    fn with_filter(filter: Targets) -> Self {
         let text = Text::default();
         let writer = text.clone();
-        let subscriber =
-            tracing_subscriber::fmt().with_max_level(Level::WARN).with_ansi(false).with_writer(move || writer.clone());
-        Self { text, _guard: tracing::subscriber::set_default(subscriber.finish()) }
+        let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(move || writer.clone());
+        let subscriber = tracing_subscriber::registry().with(lines).with(filter.with_default(Level::WARN));
+        Self { text, _guard: tracing::subscriber::set_default(subscriber) }
     }
 
     /// Counts the lines that contain `part`.

@@ -38,6 +38,7 @@ mod sqlite_example;
 mod alone;
 mod build_cache;
 mod cache;
+mod cache_capacity;
 mod cache_keys;
 mod cache_limits;
 mod cache_outages;

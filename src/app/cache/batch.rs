@@ -2,6 +2,7 @@
 //!
 //! Each key takes the ordinary path, with its own ticket and single flight, so the guarantees are those of a single read. All of them
 //! run in one task. Where one would call a peer or the loader, it queues instead. When none can proceed, the queues are sent.
+//! Replicas wait a little longer, because single loads end one by one.
 
 use std::{
     collections::BTreeMap,
@@ -14,34 +15,51 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
+use bytes::Bytes;
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, join_all},
     stream::FuturesUnordered,
     task::AtomicWaker,
 };
-use tokio::{sync::oneshot, task::coop::unconstrained};
+use tokio::{
+    sync::{oneshot, watch},
+    task::coop::unconstrained,
+    time::{Instant, timeout},
+};
 
 use super::{
+    entry::NewValue,
     local::{Loaded, Local},
-    messages::{Found, Get, GetMany, into_calls},
+    messages::{Found, Get, GetMany, PeekMany, Pushed, into_calls},
     settings::Loader,
 };
-use crate::core::app::Participant;
+use crate::{core::app::Participant, util::counted::Counted};
 
 /// The most keys of a batch, whose task does not yield between them.
 pub(super) const KEYS_MAX: usize = 4_096;
 /// The size of a [`Get`] beside its key.
 const ENVELOPE_BYTES: usize = 32;
 
-type Queue<T> = Vec<(Get, oneshot::Sender<T>)>;
+/// Requests, each with the way back to its key.
+type Queue<Request, Reply> = Vec<(Request, oneshot::Sender<Reply>)>;
 
-pub(super) struct Batch(Mutex<Queues>);
+pub(super) struct Batch {
+    queues: Mutex<Queues>,
+    /// The keys that this node leads, and that have no value yet.
+    loading: watch::Sender<usize>,
+    began: Instant,
+}
 
+#[derive(Default)]
 struct Queues {
-    calls: BTreeMap<Participant, Queue<Option<Found>>>,
-    loads: Queue<Loaded>,
+    calls: BTreeMap<Participant, Queue<Get, Option<Found>>>,
+    peeks: BTreeMap<Participant, Queue<Bytes, Found>>,
+    loads: Queue<Get, Loaded>,
     holds: usize,
+    pushes: BTreeMap<Participant, Queue<NewValue, ()>>,
+    /// Whether `pushes` will be sent without a further flush.
+    is_push_scheduled: bool,
 }
 
 /// Delays the loads of a batch, because another key may join them soon.
@@ -63,7 +81,7 @@ impl Wake for Wakeup {
 
 impl Batch {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(Queues { calls: BTreeMap::new(), loads: Vec::new(), holds: 0 }))
+        Self { queues: Mutex::default(), loading: watch::Sender::default(), began: Instant::now() }
     }
 
     pub(super) fn hold(&self) -> Hold<'_> {
@@ -71,8 +89,27 @@ impl Batch {
         Hold(self)
     }
 
+    /// Delays the pushes of this batch, because another value may join them soon.
+    pub(super) fn count_load(&self) -> Counted<'_> {
+        Counted::new(&self.loading)
+    }
+
+    /// Asks `peer` what it has of `id`. Returns `None` if there is no reply.
+    pub(super) async fn peek(&self, peer: &Participant, id: Bytes) -> Option<Found> {
+        let (sender, reply) = oneshot::channel();
+        self.queues().peeks.entry(peer.clone()).or_default().push((id, sender));
+        reply.await.ok()
+    }
+
+    /// Gives `value` to `owner`.
+    pub(super) async fn push(&self, owner: &Participant, value: NewValue) {
+        let (sender, reply) = oneshot::channel();
+        self.queues().pushes.entry(owner.clone()).or_default().push((value, sender));
+        let _ = reply.await;
+    }
+
     fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.0.lock().expect("no panic under this lock")
+        self.queues.lock().expect("no panic under this lock")
     }
 }
 
@@ -106,13 +143,22 @@ impl Local {
     }
 
     /// Empties the queues, and returns their calls and loads.
-    fn flush(&self, batch: &Batch) -> Vec<BoxFuture<'_, ()>> {
+    fn flush<'a>(&'a self, batch: &'a Batch) -> Vec<BoxFuture<'a, ()>> {
         let mut work = Vec::new();
         let mut queues = batch.queues();
         for (peer, queue) in std::mem::take(&mut queues.calls) {
             for queue in into_calls(queue, |(get, _)| get.id.len() + get.key.len() + ENVELOPE_BYTES) {
                 work.push(self.call_for(peer.clone(), queue).boxed());
             }
+        }
+        for (peer, queue) in std::mem::take(&mut queues.peeks) {
+            for queue in into_calls(queue, |(id, _)| id.len() + ENVELOPE_BYTES) {
+                work.push(self.peek_for(peer.clone(), queue).boxed());
+            }
+        }
+        if !queues.pushes.is_empty() && !queues.is_push_scheduled {
+            queues.is_push_scheduled = true;
+            work.push(self.push_for(batch).boxed());
         }
         if let Some(loader) = self.loaders.batch.as_ref().filter(|_| queues.holds == 0 && !queues.loads.is_empty()) {
             work.push(self.load_for(loader, std::mem::take(&mut queues.loads)).boxed());
@@ -142,7 +188,7 @@ impl Local {
         loaded.await.unwrap_or_else(|_| Err(self.not_running()))
     }
 
-    async fn call_for(&self, peer: Participant, queue: Queue<Option<Found>>) {
+    async fn call_for(&self, peer: Participant, queue: Queue<Get, Option<Found>>) {
         let (gets, senders): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
         let replies = self.call(&peer, &[], &GetMany(gets), self.shared().context.config.request_timeout).await;
         for (sender, reply) in senders.into_iter().zip(replies.unwrap_or_default()) {
@@ -150,7 +196,37 @@ impl Local {
         }
     }
 
-    async fn load_for(&self, loader: &Loader, queue: Queue<Loaded>) {
+    async fn peek_for(&self, peer: Participant, mut queue: Queue<Bytes, Found>) {
+        while !queue.is_empty() {
+            let ids = queue.iter().map(|(id, _)| id.clone()).collect();
+            let peek = PeekMany { ids, group: self.group().digest, is_search: true };
+            let reply = self.call(&peer, &[], &peek, self.neighbour_timeout()).await.flatten();
+            let Some(values) = reply.filter(|values| (1..=queue.len()).contains(&values.len())) else { return };
+            for ((_, sender), found) in queue.drain(..values.len()).zip(values) {
+                let _ = sender.send(found);
+            }
+        }
+    }
+
+    async fn push_for(&self, batch: &Batch) {
+        // Another reader, or even a loader of this batch, may be waiting for one of the values.
+        let delay = batch.began.elapsed().min(self.shared().context.config.profile.hedge_after / 3);
+        let _ = timeout(delay, batch.loading.subscribe().wait_for(|loading| *loading == 0).map(drop)).await;
+        let pushes = {
+            let mut queues = batch.queues();
+            queues.is_push_scheduled = false;
+            std::mem::take(&mut queues.pushes)
+        };
+        let mut calls = Vec::new();
+        for (owner, queue) in &pushes {
+            let values = queue.iter().map(|(value, _)| self.pushed(owner, value));
+            calls.extend(into_calls(values, Pushed::size_bytes).into_iter().map(|values| self.push(owner, values)));
+        }
+        // The keys go on when their senders are dropped.
+        join_all(calls).await;
+    }
+
+    async fn load_for(&self, loader: &Loader, queue: Queue<Get, Loaded>) {
         let slot = self.await_slot(&Vec::from_iter(queue.iter().map(|(get, _)| get.clone()))).await;
         // A key is here twice if it was invalidated between two mentions.
         let mut by_id = BTreeMap::new();

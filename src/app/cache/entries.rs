@@ -1,103 +1,103 @@
-//! The table of a cache's entries on one node, bounded by their weight. Reads take no lock of ours; [`Store`](super::store::Store)
-//! serializes all changes.
+//! The entries of a cache on one node, in [shards](Shard). A read locks only its shard; [`Store`](super::store::Store) serializes
+//! all changes.
 
-use std::sync::OnceLock;
+use std::{
+    hash::BuildHasher,
+    sync::{OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 
-use super::entry::Entry;
+use super::{
+    entry::Entry,
+    shard::{HotShare, Shard, weight},
+};
+use crate::core::app::CopyRole;
 
-/// The memory of an entry beside its key and value: its slot, with the spare capacity of the table, and the headers of its allocations.
-const ENTRY_BYTES: u64 = 256;
 /// Each shard has an equal part of the capacity.
 const SHARD_BYTES_MIN: u64 = 32 << 20;
 const SHARDS_MAX: u64 = 64;
 
-pub(super) type Table = quick_cache::sync::Cache<Bytes, Entry, ByBytes, FixedState, Displaced>;
-
 pub(super) struct Entries {
-    sharded: Table,
+    /// Their number is a power of two.
+    sharded: Box<[LockedShard]>,
     /// Replaces `sharded` for good once an entry fits the capacity, but not a shard.
-    whole: OnceLock<Table>,
+    whole: OnceLock<LockedShard>,
     max_bytes: u64,
     seed: u64,
 }
 
-#[derive(Clone)]
-pub(super) struct ByBytes;
+/// Readers of different shards share no cache line.
+#[repr(align(128))]
+pub(super) struct LockedShard(RwLock<Shard>);
 
-impl Weighter<Bytes, Entry> for ByBytes {
-    fn weight(&self, id: &Bytes, entry: &Entry) -> u64 {
-        weight(id, entry)
-    }
-}
-
-/// Counts the entries that an insertion displaces.
-#[derive(Clone)]
-pub(super) struct Displaced;
-
-impl Lifecycle<Bytes, Entry> for Displaced {
-    type RequestState = u64;
-
-    fn begin_request(&self) -> u64 {
-        0
+impl LockedShard {
+    #[inline]
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Shard> {
+        self.0.read().expect("no panic under this lock")
     }
 
-    fn on_evict(&self, count: &mut u64, _: Bytes, _: Entry) {
-        *count += 1;
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Shard> {
+        self.0.write().expect("no panic under this lock")
     }
-}
-
-/// Returns what an entry counts towards the capacity.
-pub(super) fn weight(id: &Bytes, entry: &Entry) -> u64 {
-    entry.value_bytes.saturating_add(id.len() as u64 + ENTRY_BYTES)
 }
 
 impl Entries {
     pub(super) fn new(max_bytes: u64, seed: u64) -> Self {
         let shards = 1 << (max_bytes / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX).ilog2();
-        Self {
-            sharded: table(OptionsBuilder::new().shards(shards), max_bytes, seed),
-            whole: OnceLock::new(),
-            max_bytes,
-            seed,
-        }
+        let shard = |_| LockedShard(Shard::new(max_bytes / shards, HotShare::Most, seed).into());
+        Self { sharded: (0..shards).map(shard).collect(), whole: OnceLock::new(), max_bytes, seed }
     }
 
     #[inline]
-    pub(super) fn table(&self) -> &Table {
-        self.whole.get().unwrap_or(&self.sharded)
+    pub(super) fn shards(&self) -> &[LockedShard] {
+        self.whole.get().map_or(&self.sharded, std::slice::from_ref)
     }
 
-    /// Stores `entry` if it fits the capacity. Returns how many entries have gone, including an earlier one of `id`, or this one.
-    pub(super) fn insert(&self, id: Bytes, entry: Entry) -> u64 {
+    #[inline]
+    pub(super) fn shard(&self, id: &[u8]) -> &LockedShard {
+        match self.shards() {
+            [only] => only,
+            // The tables within a shard need another hash.
+            shards => &shards[FixedState::with_seed(!self.seed).hash_one(id) as usize & (shards.len() - 1)],
+        }
+    }
+
+    /// Collects something of each entry. It yields between shards, and may list an entry twice.
+    pub(super) async fn collect<T>(&self, mut pick: impl FnMut(&Bytes, &Entry, CopyRole) -> Option<T>) -> Vec<T> {
+        let mut picked = Vec::new();
+        // The shards may be merged at any time, so the result of that comes last.
+        for shard in self.sharded.iter().chain(std::iter::once_with(|| self.whole.get()).flatten()) {
+            picked.extend(shard.read().iter().filter_map(|(id, entry, role)| pick(id, entry, role)));
+            tokio::task::yield_now().await;
+        }
+        picked
+    }
+
+    /// Stores `entry` if it fits the capacity. Returns the number of evictions, which may include this entry.
+    pub(super) fn insert(&self, id: Bytes, entry: Entry, role: CopyRole) -> usize {
         let weight = weight(&id, &entry);
-        // A shard admits nothing above the share of its frequently used entries, which is 97 %.
-        let fits_shard = weight <= self.sharded.shard_capacity() / 10 * 9;
+        // A table admits nothing above its hot share, and the other roles keep theirs.
+        let fits_shard = weight <= self.max_bytes / self.sharded.len() as u64 / 10 * 8;
         if !fits_shard && weight <= self.max_bytes && self.whole.get().is_none() {
             self.merge_shards();
         }
-        self.table().insert_with_lifecycle(id, entry)
+        self.shard(&id).write().insert(id, entry, role)
     }
 
     fn merge_shards(&self) {
-        let whole = table(OptionsBuilder::new().shards(1).hot_allocation(1.0), self.max_bytes, self.seed);
-        for (id, entry) in self.sharded.iter() {
-            whole.insert(id, entry);
+        let mut whole = Shard::new(self.max_bytes, HotShare::All, self.seed);
+        for shard in &self.sharded {
+            for (id, entry, role) in shard.read().iter() {
+                whole.insert(id.clone(), entry.clone(), role);
+            }
         }
-        self.whole.get_or_init(|| whole);
-        self.sharded.clear();
+        self.whole.get_or_init(|| LockedShard(whole.into()));
+        for shard in &self.sharded {
+            *shard.write() = Shard::new(0, HotShare::All, self.seed);
+        }
     }
-}
-
-fn table(options: &mut OptionsBuilder, max_bytes: u64, seed: u64) -> Table {
-    let expected = (max_bytes >> 10).clamp(32, 1 << 20) as usize;
-    // The table remembers that many evicted keys, and keeps one that returns in time. Each takes a slot of about 150 bytes.
-    let options = options.ghost_allocation(1.0);
-    let options = options.weight_capacity(max_bytes).estimated_items_capacity(expected).build();
-    Table::with_options(options.expect("all required options are set"), ByBytes, FixedState::with_seed(seed), Displaced)
 }
 
 #[cfg(test)]
@@ -106,18 +106,26 @@ mod tests {
 
     use super::*;
 
+    fn insert(entries: &Entries, id: impl Into<Bytes>, value_bytes: u64) {
+        let entry = Entry { value_bytes, ..Entry::new(None, &[], None, Duration::MAX) };
+        entries.insert(id.into(), entry, CopyRole::Leader);
+    }
+
+    fn has(entries: &Entries, id: &str) -> bool {
+        entries.shard(id.as_bytes()).read().get(id.as_bytes()).is_some()
+    }
+
     #[test]
     fn keys_that_are_read_in_a_cycle_displace_values_that_were_read_once() {
-        let entry = |value_bytes| Entry { value_bytes, ..Entry::new(None, &[], None, Duration::MAX) };
         let entries = Entries::new(8 << 20, 0);
         for key in 0..1_500 {
-            entries.insert(format!("large {key}").into(), entry(10_000));
+            insert(&entries, format!("large {key}"), 10_000);
         }
         let read_all = || {
             let mut misses = 0;
-            for id in (0..7_000).map(|key| Bytes::from(key.to_string())) {
-                if entries.table().get(&id).is_none() {
-                    entries.insert(id, entry(20));
+            for id in (0..7_000).map(|key| key.to_string()) {
+                if !has(&entries, &id) {
+                    insert(&entries, id, 20);
                     misses += 1;
                 }
             }
@@ -128,16 +136,15 @@ mod tests {
 
     #[test]
     fn an_entry_is_kept_exactly_if_it_fits_the_capacity() {
-        let entry = |value_bytes| Entry { value_bytes, ..Entry::new(None, &[], None, Duration::MAX) };
         for max_bytes in [10_000, 64 << 20, 8 << 30] {
             let entries = Entries::new(max_bytes, 0);
-            entries.insert("s".into(), entry(1));
-            entries.insert("x".into(), entry(max_bytes));
-            entries.insert("m".into(), entry(max_bytes * 3 / 4));
-            assert_eq!(["s", "x", "m"].map(|id| entries.table().contains_key(id.as_bytes())), [true, false, true]);
-            entries.insert("l".into(), entry(max_bytes - ENTRY_BYTES - 1));
-            assert!(entries.table().contains_key(&b"l"[..]));
-            assert_eq!(entries.table().weight(), max_bytes);
+            insert(&entries, "s", 1);
+            insert(&entries, "x", max_bytes);
+            insert(&entries, "m", max_bytes * 3 / 4);
+            assert_eq!(["s", "x", "m"].map(|id| has(&entries, id)), [true, false, true]);
+            insert(&entries, "l", max_bytes - 257);
+            assert!(has(&entries, "l"));
+            assert_eq!(entries.shard(b"l").read().bytes(), max_bytes);
         }
     }
 }

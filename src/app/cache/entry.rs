@@ -1,32 +1,38 @@
 //! A value or an absence, with its age.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::codec::Value;
+use super::{
+    codec::Value,
+    messages::{Get, Purpose},
+};
 use crate::{
-    core::app::Reload,
+    core::app::{Reload, Stamps},
     encoding::{fields::Fields, value::Format},
 };
+
+/// A weak reference takes about 100 bytes, which would matter for a smaller value.
+const REMEMBERED_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) value: Option<Value>,
     pub(super) format: Format,
+    pub(super) encoded_bytes: u32,
     pub(super) received: Instant,
     pub(super) age_when_received: Duration,
     pub(super) ttl: Duration,
     /// Whether the loader has set the `ttl`.
     pub(super) has_own_ttl: bool,
-    /// The memory of `value` and `original`.
+    /// The memory of `value`, and of its encoding if that is [kept](Encoding::Original).
     pub(super) value_bytes: u64,
-    /// What a peer has sent, if this node's type lacks some of it.
-    pub(super) original: Option<Arc<Encoded>>,
+    pub(super) encoding: Encoding,
     /// Added by the first read that wants a newer value.
     pub(super) reload: Option<Arc<Mutex<Reload>>>,
     /// Whether it stands in for a load that has failed or is slow. Never set in the store.
@@ -35,11 +41,49 @@ pub(super) struct Entry {
     pub(super) is_foreign: bool,
 }
 
-/// A value as its loader's node has encoded it.
+/// What a node passes on without encoding the value again.
 #[derive(Clone)]
+pub(super) enum Encoding {
+    /// What a peer has sent, if this node's type lacks some of it.
+    Original(Arc<Encoded>),
+    /// For all that wait for the value. Never in the store.
+    New(Arc<Encoded>),
+    /// The same, for as long as one of those has it.
+    Earlier(Weak<Encoded>),
+}
+
+/// A value as its loader's node has encoded it.
 pub(super) struct Encoded {
     pub(super) bytes: Bytes,
-    pub(super) fields: Fields,
+    /// A node counts them when a peer first needs the value.
+    pub(super) fields: OnceLock<Fields>,
+}
+
+/// A value that this node has loaded for the cluster.
+#[derive(Clone)]
+pub(super) struct NewValue {
+    pub(super) id: Bytes,
+    pub(super) entry: Entry,
+    /// As they were before the load began.
+    pub(super) stamps: Arc<Stamps>,
+}
+
+impl Encoding {
+    pub(super) fn get(&self) -> Option<Arc<Encoded>> {
+        match self {
+            Self::Original(encoded) | Self::New(encoded) => Some(encoded.clone()),
+            Self::Earlier(encoded) => encoded.upgrade(),
+        }
+    }
+
+    /// Returns the form for the store.
+    pub(super) fn to_stored(&self) -> Self {
+        match self {
+            Self::New(encoded) if encoded.bytes.len() >= REMEMBERED_BYTES_MIN => Self::Earlier(Arc::downgrade(encoded)),
+            Self::New(_) => Self::Earlier(Weak::new()),
+            other => other.clone(),
+        }
+    }
 }
 
 impl Entry {
@@ -48,12 +92,13 @@ impl Entry {
         Self {
             value,
             format: Format::of(encoded).unwrap_or(Format::Cbor),
+            encoded_bytes: u32::try_from(encoded.len()).unwrap_or(u32::MAX),
             received: Instant::now(),
             age_when_received: Duration::ZERO,
             ttl: own_ttl.unwrap_or(default_ttl),
             has_own_ttl: own_ttl.is_some(),
             value_bytes: 0,
-            original: None,
+            encoding: Encoding::Earlier(Weak::new()),
             reload: None,
             is_fallback: false,
             is_foreign: false,
@@ -66,6 +111,12 @@ impl Entry {
 
     pub(super) fn is_fresh(&self, now: Instant) -> bool {
         self.age(now) < self.ttl
+    }
+
+    /// Returns whether it is recent enough for `get`.
+    pub(super) fn satisfies(&self, get: &Get) -> bool {
+        let age = self.age(Instant::now());
+        age < self.ttl && !matches!(get.purpose, Purpose::Refresh(max_age) if age >= max_age)
     }
 
     /// Returns when the entry will have been expired for `grace`, unless that is never.

@@ -1,17 +1,21 @@
 //! Finds a missing value: at the key's leader, at the leader's neighbours, or with the loader.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use tokio::{sync::oneshot, time::Instant};
+use futures::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 use super::{
     batch::Batch,
     demand::Concern,
-    entry::Entry,
+    entry::{Entry, NewValue},
     error::CacheError,
     local::{Loaded, Local, Stage, ring_key},
-    messages::{Found, Get, Peek, Purpose},
+    messages::{Found, Get, Purpose},
+    neighbours::Lead,
     store::Ticket,
 };
 use crate::{app::common::deadlock, core::app::Participant, util::trace};
@@ -24,12 +28,6 @@ pub(super) enum Role {
     Caller,
     /// For a peer.
     Leader,
-}
-
-/// Returns whether `entry` is recent enough for `get`.
-pub(super) fn satisfies(entry: &Entry, get: &Get) -> bool {
-    let age = entry.age(Instant::now());
-    age < entry.ttl && !matches!(get.purpose, Purpose::Refresh(max_age) if age >= max_age)
 }
 
 impl Local {
@@ -93,7 +91,7 @@ impl Local {
         None
     }
 
-    async fn ask(
+    pub(super) async fn ask(
         &self,
         peer: &Participant,
         get: &Get,
@@ -119,9 +117,9 @@ impl Local {
         let (reader, loaded) = oneshot::channel();
         let lead = async move {
             let _leading = leading;
-            local.demands.search(&get.id, reader, local.join_lead(&get, None)).await;
+            local.demands.search(&get.id, reader, pin!(local.join_lead(&get, None))).await;
         };
-        self.shared().context.spawn(lead.boxed().instrument(trace::current()));
+        self.shared().context.spawn(lead.instrument(trace::current()));
         loaded.await.unwrap_or_else(|_| Err(self.not_running()))
     }
 
@@ -135,55 +133,45 @@ impl Local {
         if let Some(entry) = self.recent(get) {
             return Ok(entry);
         }
-        // During an invalidation a neighbour may still have the old value, and a member that has already finished the
-        // second round could join this flight.
-        if !self.store.is_blocked(&get.id)
-            && let Some(loaded) = self.ask_neighbours(get, ticket, batch).await
-        {
+        let key = ring_key(&get.id);
+        let lead = Lead { get, key: &key, ticket, batch };
+        let loading = batch.map(Batch::count_load);
+        let asks_first = self.must_ask_neighbours(&key);
+        if asks_first && let Some(loaded) = self.ask_neighbours(lead).boxed().await {
             return loaded;
         }
-        let load = async { self.load(get, batch).await.inspect(|entry| self.insert(ticket, entry)) };
-        let entry = self.flights.join_running(&(ticket.serial, Stage::Load), load.boxed()).await?;
-        self.replicate(&get.id, self.neighbour_timeout()).await;
-        Ok(entry)
+        let stamps = self.stamps.load_full();
+        let mut is_valid = true;
+        let load = async { self.load(get, batch).await.inspect(|entry| is_valid = self.insert(ticket, entry)) };
+        let flight = (ticket.serial, Stage::Load);
+        let loaded = tokio::select! {
+            biased;
+            loaded = self.flights.join_running(&flight, load.boxed()) => loaded,
+            Some(entry) = self.copy_if_slow(lead), if !asks_first => return Ok(entry),
+        };
+        drop(loading);
+        match loaded {
+            Ok(entry) if is_valid => {
+                let value = NewValue { id: get.id.clone(), entry, stamps };
+                self.replicate(&key, &value, batch).boxed().await;
+                Ok(value.entry)
+            }
+            Err(error) if !asks_first => self.copy_from_neighbours(lead).boxed().await.ok_or(error),
+            loaded => loaded,
+        }
     }
 
-    /// Looks for a fresh value or a running load at the nodes that may have led before this one.
-    async fn ask_neighbours(&self, get: &Get, ticket: &Ticket<'_>, batch: Option<&Batch>) -> Option<Loaded> {
-        let mut hold = batch.map(Batch::hold);
-        let group = self.group();
-        let key = ring_key(&get.id);
-        let peek = &Peek { id: get.id.clone(), details: true };
-        let asked = Instant::now();
-        let mut replies = FuturesUnordered::new();
-        for peer in group.neighbours(&key).take(self.shared().context.config.replicas) {
-            replies.push(async move { (peer, self.call(peer, &get.id, peek, self.neighbour_timeout()).await) });
-        }
-        while let Some((peer, found)) = replies.next().await {
-            let loaded = match found.unwrap_or(Found::Nothing) {
-                Found::Loading => {
-                    drop(hold.take());
-                    self.ask(peer, get, Some(ticket), None).await
-                }
-                found => self.accept(found, asked, Some(ticket)).filter(|entry| satisfies(entry, get)).map(Ok),
-            };
-            if loaded.is_some() {
-                return loaded;
-            }
-        }
-        None
+    /// Copies a neighbour's value in time for the readers that stop waiting for a slow load. Returns it if it is fresh.
+    async fn copy_if_slow(&self, lead: Lead<'_>) -> Option<Entry> {
+        sleep(self.shared().context.config.profile.hedge_after.min(self.settings.stale_timeout / 2)).await;
+        self.copy_from_neighbours(lead).boxed().await
     }
 
     fn recent(&self, get: &Get) -> Option<Entry> {
-        self.store.get(&get.id).filter(|entry| satisfies(entry, get))
+        self.store.get(&get.id).filter(|entry| entry.satisfies(get))
     }
 
     fn or_fallback(&self, loaded: Loaded, get: &Get) -> Loaded {
         loaded.or_else(|error| self.usable(&get.id).map(Entry::into_fallback).ok_or(error))
-    }
-
-    /// Returns how long a silent neighbour may delay a load.
-    fn neighbour_timeout(&self) -> Duration {
-        self.shared().context.config.profile.hedge_after * 3
     }
 }

@@ -146,6 +146,7 @@ impl Local {
                 }
                 if has_other_shape {
                     self.warn_of_other_shape();
+                    self.drop_alone(&Invalidated::All);
                     self.store.block(ALL_KEYS, nonce_of_all, block);
                 }
                 if counts {

@@ -58,7 +58,7 @@ impl KeyId {
 impl io::Write for KeyId {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.extend(bytes);
+        self.0.extend_from_slice_copy(bytes);
         Ok(bytes.len())
     }
 

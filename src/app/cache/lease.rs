@@ -64,7 +64,7 @@ impl Local {
         let registered_until = self.shared().lifecycle.registered_until.load().map(|until| until - began);
         let Renewal { until, must_drop_values } = standing.renew(context.uptime(), &group, registered_until);
         if must_drop_values {
-            self.store.remove(&Invalidated::All);
+            self.drop_alone(&Invalidated::All);
         }
         let label = if standing.is_complete(&group) { group.digest } else { NO_GROUP };
         self.lease.store(until.map(|until| Arc::new(Lease { view: group.view.clone(), until: began + until, label })));
@@ -144,6 +144,7 @@ impl Local {
 
     /// Drops what this node has missed, if `peer` has reported a new number. It has no lease until then, even if the caller is cancelled.
     async fn catch_up(self: &Arc<Self>, peer: &Participant, missed: u64) {
+        self.peeks().forget_reports();
         let Some(learned) = self.renew().1.coherence.reported(peer, missed) else { return };
         drop(self.renew());
         let local = self.clone();
@@ -186,7 +187,7 @@ impl Local {
             }
             Invalidated::All => info!(cache, peer = %peer.node, "missed an invalidation; emptying the cache"),
         }
-        self.store.remove(keys);
+        self.drop_alone(keys);
         // That peer has finished or repeated its invalidations without this node.
         self.store.end_blocks(|block| block.caller.node == peer.node);
     }

@@ -1,7 +1,7 @@
 //! Runs the application's loaders on this node.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use tracing::{Instrument, debug, error, error_span, field::Empty, warn};
 use super::{
     codec::Value,
     demand::{Concern, Interest},
-    entry::Entry,
+    entry::{Encoded, Encoding, Entry},
     error::CacheError,
     key::key_text,
     local::{Loaded, Local},
@@ -31,15 +31,16 @@ struct Running<'a>(&'a Local, u64);
 
 impl Local {
     pub(super) async fn load_one(&self, get: &Get) -> Loaded {
-        let load = async {
-            let slot = self.await_slot(std::slice::from_ref(get)).await?;
-            let mut results = self.run_loader(&self.loaders.single, std::slice::from_ref(get), slot).await;
-            results.remove(0).expect("only a batch loader leaves a key open")
-        };
-        match self.settings.max_concurrent_loads {
-            Some(_) => self.limited_loads.join_next(&get.id, load).await,
-            None => load.await,
+        if self.settings.max_concurrent_loads.is_none() {
+            return self.run_single_loader(get, None).await;
         }
+        let limited = async { self.run_single_loader(get, self.await_slot(std::slice::from_ref(get)).await?).await };
+        self.limited_loads.join_next(&get.id, limited.boxed()).await
+    }
+
+    async fn run_single_loader(&self, get: &Get, slot: Option<Arc<Slot>>) -> Loaded {
+        let mut results = self.run_loader(&self.loaders.single, std::slice::from_ref(get), slot).await;
+        results.remove(0).expect("only a batch loader leaves a key open")
     }
 
     /// Waits until one more loader may run.
@@ -110,8 +111,11 @@ impl Local {
             _ => value,
         };
         let default_ttl = self.settings.ttl_of(value.as_ref());
-        let encoded = encoded.unwrap_or_default();
-        Ok(self.weighed(Entry::new(value, &encoded, own_ttl, default_ttl), encoded.len()))
+        let mut entry = Entry::new(value, encoded.as_deref().unwrap_or_default(), own_ttl, default_ttl);
+        if let Some(bytes) = encoded {
+            entry.encoding = Encoding::New(Arc::new(Encoded { bytes, fields: OnceLock::new() }));
+        }
+        Ok(self.weighed(entry))
     }
 
     /// Names the cache and the key, at the end of an error that is not the application's own.

@@ -10,12 +10,12 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use rand::RngExt;
 use siphasher::sip::SipHasher13;
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{Notify, oneshot, watch},
     time::Instant,
 };
 use tracing::{Instrument, debug, warn};
@@ -23,7 +23,7 @@ use tracing::{Instrument, debug, warn};
 use super::{
     codec::{Value, ValueCodec},
     demand::Demands,
-    entry::Entry,
+    entry::{Encoding, Entry},
     error::CacheError,
     settings::{Loaders, Settings},
     slots::Slots,
@@ -36,7 +36,7 @@ use crate::{
         deadlock::{self, TaskId},
     },
     core::{
-        app::{CacheUsage, Group, Participant, Standing, statistics::Failures},
+        app::{CacheUsage, CopyRole, Group, Participant, Peeks, Stamps, Standing, statistics::Failures},
         membership::{ServiceId, View},
         router::RetryBudget,
     },
@@ -74,7 +74,23 @@ pub(super) struct Local {
     pub(super) limited_loads: SingleFlight<Bytes, Loaded>,
     pub(super) lease: ArcSwapOption<Lease>,
     pub(super) standing: Mutex<Standing>,
+    /// Those of the peers that this node pushes replicas to.
+    pub(super) stamps: ArcSwap<Stamps>,
+    pub(super) peeks: Mutex<Peeks>,
+    /// Notified by a miss that has to ask the neighbours, because some member has not reported its handoff.
+    pub(super) wants_reports: Notify,
+    /// `None` while this node may have values that their leaders lack.
+    pub(super) handoff: Mutex<Option<Handoff>>,
     group: CurrentGroup,
+}
+
+/// The end of a handoff.
+#[derive(Clone, Copy)]
+pub(super) struct Handoff {
+    /// See [`Group::ownership`].
+    pub(super) ownership: u64,
+    /// Loads with a ticket up to this one may have begun under other owners.
+    pub(super) last_serial: u64,
 }
 
 /// See [`CacheUsage`].
@@ -149,6 +165,10 @@ impl Local {
             limited_loads: SingleFlight::with_concurrency(SLOTS_PER_KEY),
             lease: ArcSwapOption::empty(),
             standing: Mutex::new(standing),
+            stamps: ArcSwap::default(),
+            peeks: Mutex::default(),
+            wants_reports: Notify::new(),
+            handoff: Mutex::default(),
             slots: Slots::new(settings.max_concurrent_loads),
             demands: Demands::new(settings.max_concurrent_loads.is_some()),
             retries: Retries {
@@ -207,15 +227,24 @@ impl Local {
     }
 
     /// Adds the weight to a new entry.
-    pub(super) fn weighed(&self, entry: Entry, encoded_bytes: usize) -> Entry {
+    pub(super) fn weighed(&self, entry: Entry) -> Entry {
+        let encoded_bytes = entry.encoded_bytes as usize;
         let decoded_bytes = entry.value.as_ref().map_or(0, |value| self.weigh(value, encoded_bytes));
-        let original_bytes = if entry.original.is_some() { encoded_bytes } else { 0 };
+        let original_bytes = if matches!(entry.encoding, Encoding::Original(_)) { encoded_bytes } else { 0 };
         Entry { value_bytes: decoded_bytes.saturating_add(original_bytes) as u64, ..entry }
     }
 
-    /// Stores `entry` with `ticket`, and logs if it can never be kept.
-    pub(super) fn insert(&self, ticket: &Ticket<'_>, entry: &Entry) {
-        ticket.insert(entry);
+    /// Returns why this node keeps the value of `id`.
+    pub(super) fn role_of(&self, id: &[u8]) -> CopyRole {
+        let group = self.group();
+        let key = ring_key(id);
+        let mut owners = group.owners(&key).take(self.shared().context.config.replicas);
+        CopyRole::of(owners.position(|owner| owner.node == *group.view.me()))
+    }
+
+    /// Stores `entry` with `ticket`, and logs if it can never be kept. Returns false if its key has been invalidated.
+    pub(super) fn insert(&self, ticket: &Ticket<'_>, entry: &Entry) -> bool {
+        let is_valid = ticket.insert(entry, self.role_of(&ticket.id));
         let bytes = ticket.weight_of(entry);
         let max_bytes = self.settings.max_bytes;
         // A capacity of 0 turns the cache into a single flight on purpose.
@@ -228,6 +257,7 @@ impl Local {
                 bytes, max_bytes, times, "a value is too large to be cached, so each read loads it; increase max_bytes"
             );
         }
+        is_valid
     }
 
     fn weigh(&self, value: &Value, encoded_bytes: usize) -> usize {
@@ -249,6 +279,7 @@ impl Local {
         call: &C,
         timeout: Duration,
     ) -> Option<C::Reply> {
+        tracing::trace!(cache = self.settings.name, peer = %to.node, call = C::METHOD, "calling a peer");
         let to = Address { node: &to.node, service: &self.id.name, version: to.version };
         let when_full = if deadlock::is_in_task() { WhenFull::Fail } else { WhenFull::Wait };
         let reply = calls::send(self.shared(), to, &ring_key(id), call, timeout, when_full).await;
@@ -272,5 +303,7 @@ impl Local {
 
 /// Returns the key that places `id` on the ring.
 pub(super) fn ring_key(id: &[u8]) -> Key {
-    Key::new(format!("{:016x}", SipHasher13::new().hash(id))).expect("hex digits are a valid key")
+    let mut digits = [0; 16];
+    hex::encode_to_slice(SipHasher13::new().hash(id).to_be_bytes(), &mut digits).expect("each byte has two digits");
+    Key::new(str::from_utf8(&digits).expect("digits are text")).expect("hex digits are a valid key")
 }

@@ -4,16 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::{
     app::common::calls::Call,
-    core::app::{Participant, Replay},
+    core::app::{CopyRole, Participant, Replay, Stamp},
     encoding::fields::Fields,
     key::NodeName,
 };
 
 /// The most bytes of keys in one call, with their envelopes. A relayed call may have 256 KiB.
 pub(super) const CALL_BYTES_MAX: usize = 200 << 10;
+/// A connection's reader encodes or decodes this much itself, which takes less time than starting a task for it.
+pub(super) const QUICK_BYTES_MAX: usize = 2 << 10;
 /// Takes the place of a group's digest, so that the receiver does not store the value.
 pub(super) const NO_GROUP: u64 = 0;
 /// The size of a [`Found`] beside its value, fields or error.
@@ -83,18 +86,39 @@ pub(super) struct Details {
     pub(super) took_us: Option<u64>,
 }
 
-/// Asks an owner to copy a value from the sender.
+/// Gives new values to an owner, which copies those that it cannot store as they are. The reply is its stamp.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Push {
+    pub(super) from: NodeName,
+    pub(super) values: Vec<Pushed>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Pushed {
+    pub(super) id: Bytes,
+    /// The receiver's stamp from before the load, and the value. `None` if that is large, or the sender has no stamp or no lease.
+    pub(super) value: Option<(Stamp, Found)>,
+}
+
+/// Asks for the [digest of the owners](crate::core::app::Group::ownership) to which the receiver has given all its values.
+#[derive(Serialize, Deserialize)]
+pub(super) struct HandedOff;
+
+/// Asks an owner to copy a value from the sender, if one of the two runs release 0.7.0.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Replicate {
     pub(super) id: Bytes,
     pub(super) from: NodeName,
 }
 
-/// Like [`Replicate`], for the values that the receiver lacks. The reply says whether it has copied them.
+/// Asks an owner to copy the values that it lacks and has room for. The reply says whether it has copied them.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReplicateMany {
     pub(super) ids: Vec<Bytes>,
     pub(super) from: NodeName,
+    /// The receiver's role, of which that may not know yet. Release 0.7.0 does not tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) role: Option<CopyRole>,
 }
 
 /// Like [`Peek`]. The reply has the first values that fit, or is `None` while the groups differ.
@@ -102,6 +126,9 @@ pub(super) struct ReplicateMany {
 pub(super) struct PeekMany {
     pub(super) ids: Vec<Bytes>,
     pub(super) group: u64,
+    /// Set by a leader that is about to load. It is told of running loads, and gets a reply in any group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_search: bool,
 }
 
 /// One round of an invalidation. The reply says whether it counts.
@@ -153,6 +180,12 @@ pub(super) struct Missed {
 }
 
 impl Found {
+    /// Returns how much of the time since it was `asked` for it may have spent on its way.
+    pub(super) fn in_transit(&self, asked: Instant) -> Duration {
+        let Self::Entry { details: Details { took_us: Some(took_us), .. }, .. } = self else { return Duration::ZERO };
+        asked.elapsed().saturating_sub(Duration::from_micros(*took_us))
+    }
+
     /// Returns an upper bound of its encoded size.
     pub(super) fn size_bytes(&self) -> usize {
         let content = match self {
@@ -163,6 +196,13 @@ impl Found {
             _ => 0,
         };
         content + ENVELOPE_BYTES
+    }
+}
+
+impl Pushed {
+    /// Returns an upper bound of its encoded size.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.id.len() + ENVELOPE_BYTES + self.value.as_ref().map_or(0, |(_, found)| found.size_bytes())
     }
 }
 
@@ -179,6 +219,16 @@ impl Call for GetMany {
 impl Call for Peek {
     type Reply = Found;
     const METHOD: &'static str = "peek";
+}
+
+impl Call for Push {
+    type Reply = Option<Stamp>;
+    const METHOD: &'static str = "push";
+}
+
+impl Call for HandedOff {
+    type Reply = Option<u64>;
+    const METHOD: &'static str = "handed-off";
 }
 
 impl Call for Replicate {
@@ -238,9 +288,16 @@ mod tests {
         let id = || Bytes::from("k");
         let node = || NodeName::new("n").unwrap();
         let from = Participant { node: node(), incarnation: 1, version: 2 };
-        let pinned: [(Bytes, &[u8]); 14] = [
-            (encode(&ReplicateMany { ids: vec![id()], from: node() }), b"\xa2cids\x81Akdfroman"),
-            (encode(&PeekMany { ids: vec![id()], group: 1 }), b"\xa2cids\x81Akegroup\x01"),
+        let stamp = Stamp { incarnation: 1, invalidations: 2, uptime_us: 3 };
+        let pinned: [(Bytes, &[u8]); 17] = [
+            (encode(&HandedOff), b"\xf6"),
+            (
+                encode(&Push { from: node(), values: vec![Pushed { id: id(), value: Some((stamp, Found::Nothing)) }] }),
+                b"\xa2dfromanfvalues\x81\xa2bidAkevalue\x82\xa3kincarnation\x01minvalidations\x02iuptime_us\x03gNothing",
+            ),
+            (encode(&PeekMany { ids: Vec::new(), group: 1, is_search: true }), b"\xa3cids\x80egroup\x01iis_search\xf5"),
+            (encode(&ReplicateMany { ids: vec![id()], from: node(), role: Some(CopyRole::Leader) }), b"\xa3cids\x81AkdfromandrolefLeader"),
+            (encode(&PeekMany { ids: vec![id()], group: 1, is_search: false }), b"\xa2cids\x81Akegroup\x01"),
             (encode(&Caller { node: node(), incarnation: Some(1) }), b"\xa2dnodeankincarnation\x01"),
             (
                 encode(&Missed { from: from.clone(), of: from.clone(), learned: 3 }),

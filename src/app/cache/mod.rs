@@ -1,10 +1,10 @@
 //! A typed, read-through cache in the memory of all nodes.
 //!
 //! ```text
-//!   get  ->  this node's memory  ->  the key's leader  ->  its neighbours on the ring  ->  the loader
+//!   get  ->  this node's memory  ->  the key's leader  ->  its neighbours, if they may know more  ->  the loader
 //! ```
 //!
-//! Every node keeps what it reads, and a key's owners keep it so that it survives a death. Values are not in the
+//! Every node keeps what it reads, and a key's owners keep it so that it survives a death, while there is room. Values are not in the
 //! registry, where each would cost memory on all nodes.
 //!
 //! | file | concern |
@@ -12,11 +12,12 @@
 //! | `handle`, `builder`, `bounds`, `settings`, `error` | the public API |
 //! | `untyped`, `codec` | hide the types of keys and values from all that follows |
 //! | `messages` | the calls between nodes |
-//! | `store`, `entries`, `expiry` | one node's values, and who may add to them |
+//! | `store`, `entries`, `shard`, `expiry` | one node's values, and who may add to them |
 //! | `local` | a cache on a running node |
 //! | `key`, `entry` | how keys and values are held |
 //! | `read` | what a reader gets, and how long it waits |
 //! | `find` | a miss, from the caller to the leader |
+//! | `neighbours` | the leader's search at other nodes |
 //! | `batch` | combines the calls and loads of many misses |
 //! | `load`, `slots`, `demand` | runs the loaders, within their limit, and only for those who wait |
 //! | `failover` | repeats a failed load at other nodes |
@@ -46,12 +47,14 @@ mod lease;
 mod load;
 mod local;
 mod messages;
+mod neighbours;
 mod read;
 mod registration;
 mod repair;
 mod replicate;
 mod report;
 mod settings;
+mod shard;
 mod slots;
 mod store;
 mod transfer;

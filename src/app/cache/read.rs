@@ -7,12 +7,13 @@ use std::{
 };
 
 use futures::{
-    FutureExt,
-    future::{BoxFuture, join_all, ready},
+    FutureExt, StreamExt,
+    future::{BoxFuture, ready},
+    stream::FuturesUnordered,
 };
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout},
+    time::{Instant, sleep_until, timeout_at},
 };
 use tracing::{Instrument, field::Empty};
 
@@ -22,10 +23,10 @@ use super::{
     demand::{Concern, Interest},
     entry::Entry,
     error::CacheError,
-    find::{Role, satisfies},
+    find::Role,
     key::key_text,
-    local::{Loaded, Local, Stage},
-    messages::{Found, Get, GetMany, Peek, Purpose},
+    local::{Loaded, Local},
+    messages::{Found, Get, GetMany, Purpose, QUICK_BYTES_MAX},
     slots,
     transfer::Arrival,
 };
@@ -34,6 +35,7 @@ use crate::{
     core::app::{Reload, ReloadStep},
     encoding::value,
     key::Key,
+    provider::CallProgress,
     util::trace,
 };
 
@@ -61,13 +63,14 @@ impl Local {
         if !self.has_lease(now) {
             return None;
         }
-        let entry = self.store.get(id)?;
-        let age = entry.age(now);
-        if age >= entry.ttl || (age >= self.settings.refresh_after && self.may_reload(&entry)) {
-            return None;
-        }
+        let value = self.store.read(id, |entry| self.is_plain_hit(entry, now).then(|| entry.value.clone()))?;
         self.counts.hits.fetch_add(1, Relaxed);
-        Some(entry.value)
+        Some(value)
+    }
+
+    fn is_plain_hit(&self, entry: &Entry, now: Instant) -> bool {
+        let age = entry.age(now);
+        age < entry.ttl && (age < self.settings.refresh_after || !self.may_reload(entry))
     }
 
     /// Handles the application's read that is no plain hit.
@@ -77,29 +80,36 @@ impl Local {
             self.read(&get, Role::Caller, has_lease).await
         };
         let span = trace::span!("get", cache = self.settings.name, key = %key_text(&get.key), otel.status_code = Empty);
-        trace::with_status(span, self.deliver(&get, read.boxed())).await
+        trace::with_status(span, pin!(self.deliver(&get, read.boxed(), self.deadline()))).await
     }
 
     pub(super) async fn get_many(self: &Arc<Self>, gets: &[Get]) -> Vec<ReadResult> {
         let span = trace::span!("get_many", cache = self.settings.name, keys = gets.len());
         let has_lease = self.acquire_lease().await;
         let reads = span.in_scope(|| self.read_many(gets, Role::Caller, has_lease));
-        let deliveries: Vec<_> = gets.iter().zip(reads).map(|(get, read)| self.deliver(get, read)).collect();
-        join_all(deliveries).instrument(span).await
+        let deadline = self.deadline();
+        // The reads run in a task of their own, so most have ended before their turn here, and need no timer.
+        let deliver_all = async {
+            let mut results = Vec::with_capacity(gets.len());
+            for (get, read) in gets.iter().zip(reads) {
+                results.push(self.deliver(get, read, deadline).await);
+            }
+            results
+        };
+        slots::lend(pin!(deliver_all)).instrument(span).await
     }
 
-    /// Waits for a read within the request timeout, unless it is part of a deadlock.
-    async fn deliver(&self, get: &Get, read: BoxFuture<'_, Loaded>) -> ReadResult {
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.shared().context.config.request_timeout
+    }
+
+    /// Waits for a read until `deadline`, unless it is part of a deadlock.
+    async fn deliver(&self, get: &Get, read: BoxFuture<'_, Loaded>, deadline: Instant) -> ReadResult {
         let context = &self.shared().context;
-        let loader = || {
-            let task = self.task_id(&get.id);
-            let leader = self.group().owners(&task.key).next().map(|leader| leader.node.clone());
-            (leader.unwrap_or_else(|| context.name.clone()), task)
-        };
-        let watched = pin!(deadlock::watch(self.shared(), loader, read));
-        let found = timeout(context.config.request_timeout, slots::lend(watched));
+        let read = if deadlock::is_in_task() { self.within_task(get, read).boxed() } else { read };
+        let found = pin!(timeout_at(deadline, read));
         let entry = match context.stop.run_until_cancelled(found).await.ok_or_else(|| self.not_running())? {
-            Ok(found) => found.map_err(CacheError::Cycle)??,
+            Ok(found) => found?,
             Err(_) => self.fallback(get).ok_or_else(|| {
                 CacheError::Timeout(format!(
                     "a value of the cache {}, for the key {}",
@@ -112,6 +122,16 @@ impl Local {
             self.counts.stale_reads.fetch_add(1, Relaxed);
         }
         Ok(entry.value)
+    }
+
+    /// Runs the read of a loader or an actor, which others may be waiting for.
+    async fn within_task(&self, get: &Get, read: BoxFuture<'_, Loaded>) -> Loaded {
+        let loader = || {
+            let task = self.task_id(&get.id);
+            let leader = self.group().owners(&task.key).next().map(|leader| leader.node.clone());
+            (leader.unwrap_or_else(|| self.shared().context.name.clone()), task)
+        };
+        slots::lend(pin!(deadlock::watch(self.shared(), loader, read))).await.map_err(CacheError::Cycle)?
     }
 
     async fn read(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Loaded {
@@ -139,8 +159,8 @@ impl Local {
         has_lease: bool,
     ) -> Vec<BoxFuture<'a, Loaded>> {
         let mut reads = Vec::new();
-        let mut searches = Vec::new();
-        let mut refreshes = Vec::new();
+        let searches = FuturesUnordered::new();
+        let refreshes = FuturesUnordered::new();
         let batch = Arc::new(Batch::new());
         let refresh_batch = Arc::new(Batch::new());
         for get in gets {
@@ -169,7 +189,7 @@ impl Local {
         for (batch, searches) in [(batch, searches), (refresh_batch, refreshes)] {
             if !searches.is_empty() {
                 let local = self.clone();
-                let work = async move { local.drive(&batch, join_all(searches)).await };
+                let work = async move { local.drive(&batch, searches.count()).await };
                 self.shared().context.spawn(work.instrument(trace::current()));
             }
         }
@@ -179,7 +199,7 @@ impl Local {
     fn plan(self: &Arc<Self>, get: &Get, role: Role, has_lease: bool) -> Plan {
         let may_use_store = has_lease && get.purpose != Purpose::Retry;
         let held = if may_use_store { self.usable(&get.id) } else { None };
-        let is_hit = held.as_ref().is_some_and(|entry| satisfies(entry, get));
+        let is_hit = held.as_ref().is_some_and(|entry| entry.satisfies(get));
         if role == Role::Caller {
             let counter = if is_hit { &self.counts.hits } else { &self.counts.misses };
             counter.fetch_add(1, Relaxed);
@@ -263,22 +283,46 @@ impl Local {
     }
 
     /// Waits for the result of a search, or for the time at which a stale value will do.
-    async fn wait(&self, get: &Get, stale_after: Option<Duration>, result: oneshot::Receiver<Loaded>) -> Loaded {
-        let stale = async {
-            tokio::time::sleep(stale_after?).await;
-            self.acquire_lease().await;
-            // The store is read again, because the value may have been invalidated.
-            self.fallback(get)
-        };
-        tokio::select! {
-            biased;
-            loaded = result => loaded.unwrap_or_else(|_| Err(self.not_running())),
-            Some(entry) = stale => Ok(entry),
+    fn wait<'a>(
+        &'a self,
+        get: &'a Get,
+        stale_after: Option<Duration>,
+        result: oneshot::Receiver<Loaded>,
+    ) -> impl Future<Output = Loaded> {
+        let stale_from = stale_after.and_then(|time| Instant::now().checked_add(time));
+        async move {
+            tokio::select! {
+                biased;
+                loaded = result => loaded.unwrap_or_else(|_| Err(self.not_running())),
+                Some(entry) = async { self.fallback_from(get, stale_from?).boxed().await } => Ok(entry),
+            }
         }
+    }
+
+    async fn fallback_from(&self, get: &Get, time: Instant) -> Option<Entry> {
+        sleep_until(time).await;
+        self.acquire_lease().await;
+        // The store is read again, because the value may have been invalidated.
+        self.fallback(get)
     }
 
     fn fallback(&self, get: &Get) -> Option<Entry> {
         if self.has_lease(Instant::now()) { self.usable(&get.id).map(Entry::into_fallback) } else { None }
+    }
+
+    /// Answers a peer's read, if that is a plain hit of a small value.
+    pub(super) fn begin_get(&self, get: Get) -> CallProgress<Found, Get> {
+        let at = Instant::now();
+        if get.purpose == Purpose::Read
+            && let Some(group) = self.label(at)
+            && let Some(entry) = self.store.get(&get.id)
+            && entry.encoded_bytes as usize <= QUICK_BYTES_MAX
+            && self.is_plain_hit(&entry, at)
+            && (self.loaders.understands)(&get.key, &get.id)
+        {
+            return CallProgress::Done(Arrival { at, group, codec: self.codec }.reply(Ok(entry)));
+        }
+        CallProgress::Left(get)
     }
 
     pub(super) async fn on_get(self: Arc<Self>, _: Key, get: Get) -> Found {
@@ -295,20 +339,17 @@ impl Local {
         let (places, gets): (Vec<usize>, Vec<Get>) =
             gets.into_iter().enumerate().filter(|(_, get)| (self.loaders.understands)(&get.key, &get.id)).unzip();
         let mut bytes = 0;
-        for (place, loaded) in places.into_iter().zip(join_all(self.read_many(&gets, Role::Leader, true)).await) {
+        let mut results = Vec::with_capacity(gets.len());
+        for read in self.read_many(&gets, Role::Leader, true) {
+            results.push(read.await);
+        }
+        // Only now, because each reply has the age of its value.
+        for (place, loaded) in places.into_iter().zip(results) {
             let found = (bytes <= value::BYTES_MAX).then(|| arrival.reply(loaded));
             bytes += found.as_ref().map_or(0, Found::size_bytes);
             replies[place] = found.filter(|_| bytes <= value::BYTES_MAX);
         }
         replies
-    }
-
-    pub(super) async fn on_peek(self: Arc<Self>, _: Key, Peek { id, .. }: Peek) -> Found {
-        let Some(arrival) = self.admit().await else { return Found::Nothing };
-        if self.flights.is_running(&(self.store.ticket(&id).serial, Stage::Load)) {
-            return Found::Loading;
-        }
-        self.usable(&id).map_or(Found::Nothing, |entry| arrival.reply(Ok(entry)))
     }
 
     /// Returns `None` if this node may not serve peers.

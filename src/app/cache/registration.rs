@@ -12,7 +12,7 @@ use super::{
 use crate::{
     app::common::{
         Home, Service,
-        calls::{Link, serve},
+        calls::{Link, serve, serve_quickly},
     },
     core::membership::ServiceId,
     provider::Handlers,
@@ -55,9 +55,11 @@ impl Service for Registration {
     fn register(&self, handlers: Handlers) -> Handlers {
         let id = self.id();
         let service = (id.name.as_str(), id.version);
-        let handlers = serve(handlers, service, &self.link, Local::on_get);
+        let handlers = serve_quickly(handlers, service, &self.link, Local::begin_get, Local::on_get);
         let handlers = serve(handlers, service, &self.link, Local::on_get_many);
         let handlers = serve(handlers, service, &self.link, Local::on_peek);
+        let handlers = serve_quickly(handlers, service, &self.link, Local::begin_push, Local::on_push);
+        let handlers = serve(handlers, service, &self.link, Local::on_handed_off);
         let handlers = serve(handlers, service, &self.link, Local::on_replicate);
         let handlers = serve(handlers, service, &self.link, Local::on_replicate_many);
         let handlers = serve(handlers, service, &self.link, Local::on_peek_many);
@@ -78,7 +80,7 @@ impl Service for Registration {
         context.spawn(context.services.holders.track_future(async move { holder.keep_replicas().await }));
         context.spawn(async move {
             let _registered = self;
-            futures::future::join3(local.keep_lease(), local.verify_peers(), local.free_expired()).await;
+            tokio::join!(local.keep_lease(), local.verify_peers(), local.free_expired(), local.collect_reports());
         });
     }
 }

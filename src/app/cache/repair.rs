@@ -1,31 +1,36 @@
-//! Restores the replicas of values when their owners change, and before this node leaves.
+//! Restores the replicas and the roles of values when their owners change, and hands them off before this node leaves.
 //!
 //! ```text
 //!   this node                     each owner
-//!      | ---- ReplicateMany ---->    |   takes a ticket for each value that it lacks
+//!      | ---- ReplicateMany ---->    |   takes a ticket for each value that it lacks, and has room for
 //!      | <------ PeekMany -------    |   until it has them all
 //! ```
 
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, MutexGuard,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, future::join_all, stream};
+use futures::{
+    StreamExt,
+    future::{join, join_all},
+    stream,
+};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::{
-    local::Local,
-    messages::{CALL_BYTES_MAX, Found, PeekMany, ReplicateMany, into_calls},
+    entry::Entry,
+    local::{Handoff, Local, Stage, ring_key},
+    messages::{CALL_BYTES_MAX, Found, HandedOff, PeekMany, ReplicateMany, into_calls},
 };
 use crate::{
     app::common::Retry,
-    core::app::{Group, Participant},
+    core::app::{CopyRole, Group, Participant},
     key::Key,
 };
 
@@ -37,32 +42,22 @@ const REPLY_BYTES: usize = 1 << 20;
 /// An owner refuses while it sees other members, which is common during a rollout.
 const ATTEMPTS: usize = 5;
 
-/// The ids that each owner has to copy.
-type Copies = BTreeMap<Participant, Vec<Bytes>>;
+/// The ids that each owner has to copy, for each of its roles.
+type Copies = BTreeMap<(Participant, CopyRole), Vec<Bytes>>;
 
 impl Local {
     /// Repairs the replicas after each change of the group, and a last time when this node leaves.
     pub(super) async fn keep_replicas(&self) {
         let context = &self.shared().context;
-        let views = &self.shared().lookup.view;
         let mut before = self.group();
-        let settle = context.config.profile.settle();
+        self.report_if_empty(&before);
         let follow = async {
             loop {
-                views.wait_for(|_| !self.group().has_same_owners(&before)).await;
-                let changed = Instant::now();
-                tokio::time::sleep(settle).await;
-                let now = self.group();
-                let left = AtomicUsize::new(0);
-                self.repair(&before, changed.checked_sub(settle).unwrap_or(changed), &left).await;
-                self.warn_if_left(
-                    left.into_inner(),
-                    "some values lack a replica, because their owners have not copied them",
-                );
-                before = now;
+                self.until_owners_change(&before).await;
+                before = self.follow_change(&before).await;
             }
         };
-        context.services.departing.run_until_cancelled(follow).await;
+        context.services.departing.run_until_cancelled(join(follow, self.keep_promoting())).await;
         let left = AtomicUsize::new(self.store.usage().entries);
         let hand_off = async {
             if self.home.is_departure_announced().await {
@@ -75,6 +70,77 @@ impl Local {
                 left.into_inner(),
                 "this node stops without having handed off all values within drain_timeout",
             );
+        }
+    }
+
+    async fn until_owners_change(&self, before: &Group) {
+        self.shared().lookup.view.wait_for(|_| self.group().ownership != before.ownership).await;
+    }
+
+    /// Gives the values to their new owners, and returns the group that has those.
+    async fn follow_change(&self, before: &Group) -> Arc<Group> {
+        let changed = Instant::now();
+        let settle = self.shared().context.config.profile.settle();
+        let _ = timeout(settle, self.keep_reporting_if_empty()).await;
+        let group = self.group();
+        let last_serial = self.store.last_serial();
+        let left = AtomicUsize::new(0);
+        self.repair(before, changed.checked_sub(settle).unwrap_or(changed), &left).await;
+        let left = left.into_inner();
+        self.warn_if_left(left, "some values lack a replica, because their owners have not copied them");
+        if left == 0 {
+            *self.handoff() = Some(Handoff { ownership: group.ownership, last_serial });
+        }
+        tokio::select! {
+            biased;
+            () = self.until_owners_change(&group) => {}
+            () = self.assign_roles(|_, due| due) => {}
+        }
+        group
+    }
+
+    /// Raises the roles of values at each change. They are lowered only after their handoff, which an eviction would prevent.
+    async fn keep_promoting(&self) {
+        loop {
+            let group = self.group();
+            self.assign_roles(Ord::max).await;
+            self.until_owners_change(&group).await;
+        }
+    }
+
+    async fn keep_reporting_if_empty(&self) {
+        loop {
+            let group = self.group();
+            self.report_if_empty(&group);
+            self.until_owners_change(&group).await;
+        }
+    }
+
+    /// Begins a handoff, which is complete at once if there is nothing to hand off.
+    fn report_if_empty(&self, group: &Group) {
+        let last_serial = self.store.last_serial();
+        let is_empty = !self.flights.is_any_running(|_| true) && self.store.usage().entries == 0;
+        *self.handoff() = is_empty.then_some(Handoff { ownership: group.ownership, last_serial });
+    }
+
+    pub(super) async fn on_handed_off(self: Arc<Self>, _: Key, _: HandedOff) -> Option<u64> {
+        let Handoff { ownership, last_serial } = (*self.handoff())?;
+        let is_loading = self.flights.is_any_running(|(serial, stage)| *stage == Stage::Lead && *serial <= last_serial);
+        (!is_loading).then_some(ownership)
+    }
+
+    fn handoff(&self) -> MutexGuard<'_, Option<Handoff>> {
+        self.handoff.lock().expect("no panic under this lock")
+    }
+
+    /// Gives each value the role that `choose` picks from its present one and the one that is due.
+    async fn assign_roles(&self, choose: fn(CopyRole, CopyRole) -> CopyRole) {
+        for (id, present) in self.store.collect(|id, _, role| Some((id.clone(), role))).await {
+            tokio::task::coop::consume_budget().await;
+            let due = self.role_of(&id);
+            if choose(present, due) != present {
+                self.store.reassign(&id, |present| choose(present, due));
+            }
         }
     }
 
@@ -98,7 +164,8 @@ impl Local {
             }
             let copies = self.by_owner(ids).await;
             left.store(copies.values().map(Vec::len).sum(), Relaxed);
-            let failed = join_all(copies.into_iter().map(|(owner, ids)| self.have_copied(owner, ids, left))).await;
+            let failed =
+                join_all(copies.into_iter().map(|((owner, role), ids)| self.have_copied(owner, role, ids, left))).await;
             ids = failed.concat();
             ids.sort_unstable();
             ids.dedup();
@@ -113,12 +180,15 @@ impl Local {
         let me = &self.shared().context.name;
         let group = self.group();
         let mut ids = Vec::new();
-        for (id, entry) in self.store.entries() {
+        let pick = |id: &Bytes, entry: &Entry, role| self.is_usable(entry).then(|| (id.clone(), entry.received, role));
+        for (id, received, role) in self.store.collect(pick).await {
             tokio::task::coop::consume_budget().await;
             let old = self.owners(before, &id);
             let new = self.owners(&group, &id);
             let is_owner = old.is_empty() || old.iter().chain(&new).any(|owner| owner.node == *me);
-            if is_owner && self.is_usable(&entry) && (old != new || entry.received >= disputed) {
+            // It may have been an owner only between two changes.
+            let is_demoted = role > CopyRole::of(new.iter().position(|owner| owner.node == *me));
+            if is_demoted || (is_owner && (old != new || received >= disputed)) {
                 ids.push(id);
             }
         }
@@ -130,21 +200,25 @@ impl Local {
         let mut copies = Copies::new();
         for id in ids {
             tokio::task::coop::consume_budget().await;
-            for owner in self.owners(&group, &id) {
+            for (place, owner) in self.owners(&group, &id).into_iter().enumerate() {
                 if owner.node != *group.view.me() {
-                    copies.entry(owner).or_default().push(id.clone());
+                    copies.entry((owner, CopyRole::of(Some(place)))).or_default().push(id.clone());
                 }
             }
         }
         copies
     }
 
+    fn owners(&self, group: &Group, id: &[u8]) -> Vec<Participant> {
+        group.owners(&ring_key(id)).take(self.shared().context.config.replicas).cloned().collect()
+    }
+
     /// Has `owner` copy the values of `ids`. Returns those for which that has failed.
-    async fn have_copied(&self, owner: Participant, ids: Vec<Bytes>, left: &AtomicUsize) -> Vec<Bytes> {
+    async fn have_copied(&self, owner: Participant, role: CopyRole, ids: Vec<Bytes>, left: &AtomicUsize) -> Vec<Bytes> {
         let batches = into_calls(ids, |id| (id.len() + 4).max(CALL_BYTES_MAX / BATCH_VALUES));
         let owner = &owner;
         let copy = |batch: Vec<Bytes>| async move {
-            if !self.request_copies(owner, &batch).await {
+            if !self.request_copies(owner, role, &batch).await {
                 return batch;
             }
             left.fetch_sub(batch.len(), Relaxed);
@@ -153,49 +227,64 @@ impl Local {
         stream::iter(batches).map(copy).buffer_unordered(CONCURRENT_BATCHES).concat().await
     }
 
-    async fn request_copies(&self, owner: &Participant, ids: &[Bytes]) -> bool {
+    async fn request_copies(&self, owner: &Participant, role: CopyRole, ids: &[Bytes]) -> bool {
         let context = &self.shared().context;
         let from = context.name.clone();
         let limit = context.config.request_timeout;
-        self.call(owner, &[], &ReplicateMany { ids: ids.to_vec(), from }, limit).await == Some(true)
+        self.call(owner, &[], &ReplicateMany { ids: ids.to_vec(), from, role: Some(role) }, limit).await == Some(true)
     }
 
     pub(super) async fn on_replicate_many(self: Arc<Self>, _: Key, call: ReplicateMany) -> bool {
         let group = self.group();
         let Some(from) = group.on(&call.from) else { return false };
+        let least = call.role.unwrap_or(CopyRole::Replica);
         let mut ids = call.ids;
+        for id in &ids {
+            self.store.reassign(id, |present| present.max(least));
+        }
         ids.retain(|id| !self.store.peek(id).is_some_and(|held| held.is_fresh(Instant::now())) && self.may_hold(id));
-        while !ids.is_empty() {
-            let Some(copied) = self.copy_some(from, &ids).await else { return false };
+        loop {
+            // Without room, a copy would only bring back what was evicted, and displace another value.
+            ids.retain(|id| call.role.is_none_or(|role| self.store.has_room(id, role)));
+            if ids.is_empty() {
+                return true;
+            }
+            let Some(copied) = self.copy_some(from, &ids, least).await else { return false };
             ids.drain(..copied);
         }
-        true
     }
 
-    /// Copies the values of the first `ids` that fit into one reply, and returns their number.
-    async fn copy_some(&self, from: &Participant, ids: &[Bytes]) -> Option<usize> {
+    /// Copies the values of the first `ids` that fit into one reply, with at `least` this role. Returns their number.
+    pub(super) async fn copy_some(&self, from: &Participant, ids: &[Bytes], least: CopyRole) -> Option<usize> {
         if !self.acquire_lease().await {
             return None;
         }
         let tickets: Vec<_> = ids.iter().map(|id| self.store.ticket(id)).collect();
-        let peek = PeekMany { ids: ids.to_vec(), group: self.group().digest };
+        let peek = PeekMany { ids: ids.to_vec(), group: self.group().digest, is_search: false };
         let asked = Instant::now();
         let values = self.call(from, &[], &peek, self.shared().context.config.request_timeout).await??;
         let copied = values.len().min(ids.len());
         for (found, ticket) in values.into_iter().zip(&tickets) {
             tokio::task::coop::consume_budget().await;
-            self.accept(found, asked, Some(ticket));
+            let in_transit = found.in_transit(asked);
+            if let Some(entry) = self.import(found, in_transit).filter(|entry| !entry.is_foreign) {
+                ticket.insert(&entry, self.role_of(&ticket.id).max(least));
+            }
         }
         (copied > 0 && self.group().digest == peek.group).then_some(copied)
     }
 
     pub(super) async fn on_peek_many(self: Arc<Self>, _: Key, call: PeekMany) -> Option<Vec<Found>> {
-        let arrival = self.admit().await.filter(|arrival| arrival.group == call.group)?;
+        let arrival = self.admit().await.filter(|arrival| call.is_search || arrival.group == call.group)?;
         let mut values = Vec::new();
         let mut bytes = 0;
         for id in &call.ids {
-            let held = self.store.peek(id).filter(|entry| self.is_usable(entry));
-            let found = held.map_or(Found::Nothing, |entry| arrival.reply(Ok(entry)));
+            let is_loading = call.is_search && self.is_loading(id);
+            let found = match self.store.peek(id).filter(|entry| self.is_usable(entry)) {
+                _ if is_loading => Found::Loading,
+                Some(entry) => arrival.reply(Ok(entry)),
+                None => Found::Nothing,
+            };
             bytes += found.size_bytes();
             if bytes > REPLY_BYTES && !values.is_empty() {
                 break;

@@ -13,13 +13,8 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{
-    entries::{self, Entries},
-    entry::Entry,
-    key::ALL_KEYS,
-    messages::Caller,
-};
-use crate::core::app::{CacheUsage, Invalidated, Reload};
+use super::{entries::Entries, entry::Entry, key::ALL_KEYS, messages::Caller, shard};
+use crate::core::app::{CacheUsage, CopyRole, Invalidated, Reload};
 
 pub(super) struct Store {
     entries: Entries,
@@ -40,6 +35,8 @@ pub(super) struct Block {
 #[derive(Default)]
 struct Writers {
     evictions: u64,
+    /// See [`Store::invalidations`].
+    invalidations: u64,
     serial: u64,
     /// The valid ticket of each key, and the number of its holders.
     tickets: BTreeMap<Bytes, (u64, usize)>,
@@ -60,6 +57,7 @@ impl Writers {
     }
 
     fn void_tickets(&mut self, id: &Bytes) {
+        self.invalidations += 1;
         if *id == ALL_KEYS {
             self.tickets.clear();
         } else {
@@ -71,7 +69,7 @@ impl Writers {
 /// The right to insert a key's value, until the key is invalidated.
 pub(super) struct Ticket<'a> {
     store: &'a Store,
-    id: Bytes,
+    pub(super) id: Bytes,
     /// Shared by all holders that no invalidation separates, so they can share a result too.
     pub(super) serial: u64,
 }
@@ -81,37 +79,86 @@ impl Store {
         Self { entries: Entries::new(max_bytes, seed), writers: Mutex::default(), grace }
     }
 
-    /// Like [`Store::get`], without counting as a use.
-    pub(super) fn peek(&self, id: &[u8]) -> Option<Entry> {
-        self.entries.table().peek(id)
+    /// Shows an entry to `look`, for a read of the application.
+    #[inline]
+    pub(super) fn read<T>(&self, id: &[u8], look: impl FnOnce(&Entry) -> Option<T>) -> Option<T> {
+        look(self.entries.shard(id).read().read(id)?)
     }
 
     pub(super) fn get(&self, id: &[u8]) -> Option<Entry> {
-        self.entries.table().get(id)
+        self.entries.shard(id).read().get(id).cloned()
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, Entry)> {
-        self.entries.table().iter()
+    /// Like [`Store::get`], without counting as a use.
+    pub(super) fn peek(&self, id: &[u8]) -> Option<Entry> {
+        self.entries.shard(id).read().peek(id).cloned()
+    }
+
+    /// See [`Entries::collect`].
+    pub(super) async fn collect<T>(&self, pick: impl FnMut(&Bytes, &Entry, CopyRole) -> Option<T>) -> Vec<T> {
+        self.entries.collect(pick).await
     }
 
     pub(super) fn usage(&self) -> CacheUsage {
-        CacheUsage {
-            entries: self.entries.table().len(),
-            bytes: self.entries.table().weight(),
-            evictions: self.writers().evictions,
-            ..CacheUsage::default()
+        let writers = self.writers();
+        let mut usage = CacheUsage { evictions: writers.evictions, ..CacheUsage::default() };
+        for shard in self.entries.shards() {
+            let shard = shard.read();
+            usage.entries += shard.count();
+            usage.bytes += shard.bytes();
         }
+        usage
+    }
+
+    /// Returns whether a value of `id` would displace none in its `role`.
+    pub(super) fn has_room(&self, id: &[u8], role: CopyRole) -> bool {
+        self.entries.shard(id).read().has_room(role)
+    }
+
+    /// Changes the role of an entry, if it is still held.
+    pub(super) fn reassign(&self, id: &[u8], choose: impl FnOnce(CopyRole) -> CopyRole) {
+        let mut writers = self.writers();
+        writers.evictions += self.entries.shard(id).write().reassign(id, choose) as u64;
     }
 
     /// Returns the state of the reloads of a key, if that is held.
     pub(super) fn reload(&self, id: &Bytes) -> Option<Arc<Mutex<Reload>>> {
         let _writers = self.writers();
-        let mut entry = self.entries.table().peek(id)?;
-        if entry.reload.is_none() {
-            entry.reload = Some(Arc::default());
-            self.entries.table().replace(id.clone(), entry.clone(), true).ok()?;
+        self.entries.shard(id).write().update(id, |entry| entry.reload.get_or_insert_default().clone())
+    }
+
+    /// Returns how often tickets have been voided: by each block, unblock, replay and emptying.
+    pub(super) fn invalidations(&self) -> u64 {
+        self.writers().invalidations
+    }
+
+    /// Stores a value whose load began after this many [invalidations](Store::invalidations). Returns false if there has been another.
+    pub(super) fn insert_pushed(&self, id: &Bytes, entry: &Entry, role: CopyRole, invalidations: u64) -> bool {
+        let mut writers = self.writers();
+        writers.invalidations == invalidations && self.insert(&mut writers, id, entry, role)
+    }
+
+    /// Stores `entry`, unless its key has a newer one. Returns false if the key is blocked.
+    fn insert(&self, writers: &mut Writers, id: &Bytes, entry: &Entry, role: CopyRole) -> bool {
+        if writers.is_blocked(id) {
+            return false;
         }
-        entry.reload
+        let now = Instant::now();
+        let held = self.peek(id);
+        if held.as_ref().is_some_and(|held| held.age(now) < entry.age(now)) {
+            return true;
+        }
+        // Another stale value does not end the backoff.
+        let reload = held.and_then(|held| held.reload).filter(|_| entry.is_fallback || !entry.is_fresh(now));
+        let entry = Entry { reload, is_fallback: false, encoding: entry.encoding.to_stored(), ..entry.clone() };
+        writers.sweep_by(entry.useless_from(self.grace));
+        writers.evictions += self.entries.insert(id.clone(), entry, role) as u64;
+        true
+    }
+
+    /// Returns a number that no ticket so far exceeds.
+    pub(super) fn last_serial(&self) -> u64 {
+        self.writers().serial
     }
 
     pub(super) fn ticket(&self, id: &Bytes) -> Ticket<'_> {
@@ -159,9 +206,9 @@ impl Store {
 
     fn remove_one(&self, writers: &mut Writers, id: &Bytes) {
         if *id == ALL_KEYS {
-            self.entries.table().clear();
+            self.entries.shards().iter().for_each(|shard| shard.write().clear());
         } else {
-            self.entries.table().remove(id);
+            self.entries.shard(id).write().remove_if(id, |_| true);
         }
         writers.void_tickets(id);
     }
@@ -173,14 +220,17 @@ impl Store {
         }
         let is_useless = |entry: &Entry| entry.useless_from(self.grace).is_some_and(|from| from <= now);
         let mut next = None;
-        for (id, entry) in self.entries() {
-            if is_useless(&entry) {
-                let _writers = self.writers();
-                self.entries.table().remove_if(&id, is_useless);
-            } else {
-                next = next.into_iter().chain(entry.useless_from(self.grace)).min();
+        let pick = |id: &Bytes, entry: &Entry, _| {
+            if is_useless(entry) {
+                return Some(id.clone());
             }
+            next = next.into_iter().chain(entry.useless_from(self.grace)).min();
+            None
+        };
+        for id in self.entries.collect(pick).await {
             tokio::task::coop::consume_budget().await;
+            let _writers = self.writers();
+            self.entries.shard(&id).write().remove_if(&id, is_useless);
         }
         self.writers().sweep_by(next);
     }
@@ -191,26 +241,15 @@ impl Store {
 }
 
 impl Ticket<'_> {
-    /// Stores `entry`, unless the key has been invalidated or has a newer one.
-    pub(super) fn insert(&self, entry: &Entry) {
+    /// Stores `entry`, unless the key has a newer one. Returns false if it has been invalidated.
+    pub(super) fn insert(&self, entry: &Entry, role: CopyRole) -> bool {
         let mut writers = self.store.writers();
-        let id = &self.id;
-        let now = Instant::now();
-        let is_valid = writers.tickets.get(id).is_some_and(|(serial, _)| *serial == self.serial);
-        let held = self.store.entries.table().peek(id);
-        if !is_valid || writers.is_blocked(id) || held.as_ref().is_some_and(|held| held.age(now) < entry.age(now)) {
-            return;
-        }
-        let replaced = u64::from(held.is_some());
-        // Another stale value does not end the backoff.
-        let reload = held.and_then(|held| held.reload).filter(|_| entry.is_fallback || !entry.is_fresh(now));
-        let entry = Entry { reload, is_fallback: false, ..entry.clone() };
-        writers.sweep_by(entry.useless_from(self.store.grace));
-        writers.evictions += self.store.entries.insert(id.clone(), entry).saturating_sub(replaced);
+        let is_valid = writers.tickets.get(&self.id).is_some_and(|(serial, _)| *serial == self.serial);
+        is_valid && self.store.insert(&mut writers, &self.id, entry, role)
     }
 
     pub(super) fn weight_of(&self, entry: &Entry) -> u64 {
-        entries::weight(&self.id, entry)
+        shard::weight(&self.id, entry)
     }
 }
 
@@ -242,7 +281,7 @@ mod tests {
         let seconds = Duration::from_secs;
         let store = Store::new(1 << 20, seconds(5), 0);
         for ttl in [seconds(10), seconds(20), Duration::MAX] {
-            store.ticket(&format!("{ttl:?}").into()).insert(&Entry::new(None, &[], None, ttl));
+            store.ticket(&format!("{ttl:?}").into()).insert(&Entry::new(None, &[], None, ttl), CopyRole::Leader);
         }
         let start = Instant::now();
         for (elapsed, entries) in [(12, 3), (16, 2), (24, 2), (26, 1), (1_000_000, 1)] {
@@ -258,7 +297,7 @@ mod tests {
         let tickets = ids.each_ref().map(|id| store.ticket(id));
         store.remove(&Invalidated::Keys(vec![ids[0].clone()]));
         for ticket in &tickets {
-            ticket.insert(&Entry::new(None, &[], None, Duration::MAX));
+            ticket.insert(&Entry::new(None, &[], None, Duration::MAX), CopyRole::Leader);
         }
         assert_eq!(ids.map(|id| store.get(&id).is_some()), [false, true]);
     }
@@ -269,21 +308,48 @@ mod tests {
         let id = Bytes::from("k");
         let entry = Entry::new(None, &[], None, Duration::MAX);
         let before = store.ticket(&id);
-        before.insert(&entry);
+        before.insert(&entry, CopyRole::Leader);
         store.block(id.clone(), 7, block());
         let during = store.ticket(&id);
-        during.insert(&entry);
+        during.insert(&entry, CopyRole::Leader);
         assert!(store.unblock(id.clone(), 7));
         let after = store.ticket(&id);
         for ticket in [before, during] {
-            ticket.insert(&entry);
+            ticket.insert(&entry, CopyRole::Leader);
         }
         assert!(store.get(&id).is_none());
-        after.insert(&entry);
+        after.insert(&entry, CopyRole::Leader);
         assert!(store.get(&id).is_some());
         drop(after);
         let writers = store.writers();
         assert!(writers.tickets.is_empty() && writers.blocks.is_empty());
+    }
+
+    #[test]
+    fn a_pushed_value_outlasts_an_invalidation_only_if_its_stamp_is_later() {
+        let id = Bytes::from("k");
+        let rounds: [&dyn Fn(&Store); 2] =
+            [&|store| store.block(id.clone(), 7, block()), &|store| assert!(store.unblock(id.clone(), 7))];
+        let replay: [&dyn Fn(&Store); 1] = [&|store| store.remove(&Invalidated::Keys(vec![id.clone()]))];
+        let emptying: [&dyn Fn(&Store); 1] = [&|store| store.remove(&Invalidated::All)];
+        for steps in [&rounds[..], &replay, &emptying] {
+            for stamped in 0..=steps.len() {
+                for pushed in stamped..=steps.len() {
+                    let store = Store::new(1 << 20, Duration::ZERO, 0);
+                    steps[..stamped].iter().for_each(|step| step(&store));
+                    let invalidations = store.invalidations();
+                    steps[stamped..pushed].iter().for_each(|step| step(&store));
+                    store.insert_pushed(
+                        &id,
+                        &Entry::new(None, &[], None, Duration::MAX),
+                        CopyRole::Replica,
+                        invalidations,
+                    );
+                    steps[pushed..].iter().for_each(|step| step(&store));
+                    assert_eq!(store.get(&id).is_some(), stamped == steps.len(), "{stamped}, {pushed}");
+                }
+            }
+        }
     }
 
     #[test]

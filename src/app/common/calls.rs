@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, future::BoxFuture};
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{Request, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -18,7 +18,7 @@ use crate::{
     encoding::value,
     key::{Key, NodeName},
     net::wire::multiplex::ServiceCall,
-    provider::{BoxError, CLIENT, Handlers, ToHandler, full},
+    provider::{BoxError, CLIENT, CallProgress, Handlers, ToHandler, full},
     request::{Undelivered, deliver_to, direct_call::DirectCall},
     route_error::AttemptError,
     runtime::Shared,
@@ -27,6 +27,8 @@ use crate::{
 
 /// The size limit of a reply: one value and its envelope.
 const REPLY_BYTES_MAX: usize = value::BYTES_MAX + (64 << 10);
+/// Most calls and replies are encoded without growing a buffer of this size.
+const USUAL_BYTES: usize = 512;
 
 /// A call to a service on one node.
 pub(crate) trait Call: Serialize + DeserializeOwned + Send + Sync + 'static {
@@ -60,7 +62,7 @@ pub(crate) fn linked<T>(link: &Link<T>) -> Result<Arc<T>, BoxError> {
 /// Registers the handler of one call.
 pub(crate) fn serve<T, C, F>(
     handlers: Handlers,
-    (service, version): (&str, u16),
+    service: (&str, u16),
     link: &Link<T>,
     handle: fn(Arc<T>, Key, C) -> F,
 ) -> Handlers
@@ -69,15 +71,32 @@ where
     C: Call,
     F: Future<Output = C::Reply> + Send + 'static,
 {
+    serve_quickly(handlers, service, link, |_, call| CallProgress::Left(call), handle)
+}
+
+/// Like [`serve`], but `begin` first does what takes neither a wait nor much time. It runs in the connection's reader.
+pub(crate) fn serve_quickly<T, C, F>(
+    handlers: Handlers,
+    (service, version): (&str, u16),
+    link: &Link<T>,
+    begin: fn(&T, C) -> CallProgress<C::Reply, C>,
+    handle: fn(Arc<T>, Key, C) -> F,
+) -> Handlers
+where
+    T: Send + Sync + 'static,
+    C: Call,
+    F: Future<Output = C::Reply> + Send + 'static,
+{
     let link = link.clone();
+    let encode_reply = |reply| encode(&Ok::<C::Reply, String>(reply));
     handlers.on_bytes(path::<C>(service, version), move |key, bytes| {
-        let started = linked(&link).and_then(|service| Ok(handle(service, key, ciborium::from_reader(bytes)?)));
-        let started = started.map_err(|error| error.to_string());
-        async move {
-            match started {
-                Ok(reply) => encode(&Ok::<_, String>(reply.await)),
-                Err(error) => encode(&Err::<(), _>(error)),
-            }
+        let (service, call) = match linked(&link).and_then(|service| Ok((service, ciborium::from_reader(bytes)?))) {
+            Ok(received) => received,
+            Err(error) => return CallProgress::Done(encode(&Err::<(), _>(error.to_string()))),
+        };
+        match begin(&service, call) {
+            CallProgress::Done(reply) => CallProgress::Done(encode_reply(reply)),
+            CallProgress::Left(call) => CallProgress::Left(handle(service, key, call).map(encode_reply)),
         }
     })
 }
@@ -174,7 +193,7 @@ fn path<C: Call>(service: &str, version: u16) -> String {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    encode_with_capacity(message, 128)
+    encode_with_capacity(message, USUAL_BYTES)
 }
 
 pub(crate) fn encode_with_capacity(message: &impl Serialize, capacity: usize) -> Bytes {

@@ -44,6 +44,8 @@ pub(crate) struct Group {
     pub(crate) digest: u64,
     /// Equal on two nodes if they also see the same hosts.
     pub(crate) placement: u64,
+    /// Equal on two nodes if they also see the same [owners](Group::owners) of cached values.
+    pub(crate) ownership: u64,
     /// Empty unless the service is a durable actor type.
     pub(crate) stores: Stores,
     /// The members that are out of hosting. It is empty if that would leave no host.
@@ -68,14 +70,11 @@ impl Group {
     pub(crate) fn new(view: Arc<View>, id: &ServiceId) -> Self {
         let mut participants = Vec::new();
         for member in view.alive().filter(|member| !member.observer) {
-            let versions = member.services().filter(|(name, _)| *name == id.name);
-            participants.extend(versions.map(|(_, version)| Participant::of(member, version)));
+            participants
+                .extend(member.versions_of(&id.name).into_iter().map(|version| Participant::of(member, version)));
         }
         let actor = id.name.strip_prefix("actor/");
-        let reports = view.alive().filter_map(|member| {
-            let (_, report) = member.stores().find(|(name, _)| Some(*name) == actor)?;
-            Some((member.name.clone(), report))
-        });
+        let reports = view.alive().filter_map(|member| Some((member.name.clone(), member.store_of(actor?)?)));
         let stores = Stores::new(reports);
         let mut group = Self {
             view,
@@ -83,6 +82,7 @@ impl Group {
             absent: BTreeMap::new(),
             digest: 0,
             placement: 0,
+            ownership: 0,
             stores,
             excused: Vec::new(),
             version: id.version,
@@ -93,6 +93,11 @@ impl Group {
         group.participants.retain(|participant| !group.absent.contains_key(participant));
         let mut digest = group.hasher();
         group.digest = digest.finish();
+        let mut ownership = digest;
+        for participant in &group.participants {
+            ownership.write_u8(group.is(&participant.node, MemberState::Serving).into());
+        }
+        group.ownership = ownership.finish();
         for host in group.all_hosts() {
             digest.write(host.name.as_str().as_bytes());
             digest.write(&host.weight.to_be_bytes());
@@ -274,12 +279,9 @@ impl Group {
         others.filter_map(|node| self.on(node))
     }
 
-    /// Returns whether both groups have the same participants, and the same of them serve.
+    /// Returns whether both groups have the same participants, and the same of them serve and host.
     pub(crate) fn has_same_owners(&self, other: &Self) -> bool {
-        let agree = |node| self.is(node, MemberState::Serving) == other.is(node, MemberState::Serving);
-        self.digest == other.digest
-            && self.excused == other.excused
-            && self.participants.iter().all(|participant| agree(&participant.node))
+        self.ownership == other.ownership && self.excused == other.excused
     }
 
     /// Returns whether this node may host a key that it did not host in `earlier`. A host that joins only takes keys away.

@@ -19,6 +19,8 @@
 //! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
 //! | `lease` | whether a member may serve its values |
+//! | `copy_role` | which of them it evicts first |
+//! | `peeks`, `push` | when a leader asks its neighbours for a value, and when a replica may store one that it is sent |
 //! | `reload` | when a stale value is served |
 //! | `statistics`, `backlog`, `report` | what a node counts, which messages are late, and what operators are told |
 
@@ -28,6 +30,7 @@ pub(crate) mod call_budget;
 pub(crate) mod change;
 mod coherence;
 pub(crate) mod commits;
+mod copy_role;
 pub(crate) mod deliveries;
 mod group;
 pub(crate) mod handoff;
@@ -36,7 +39,9 @@ mod key_log;
 mod lease;
 pub(crate) mod message_tables;
 pub(crate) mod neighbours;
+mod peeks;
 pub(crate) mod poll;
+mod push;
 pub(crate) mod reach;
 mod reload;
 pub(crate) mod report;
@@ -54,9 +59,12 @@ pub(crate) mod watches;
 pub use self::usage::CacheUsage;
 pub(crate) use self::{
     coherence::{Invalidated, Replay},
+    copy_role::{CopyRole, RoleBudget, RoleBytes},
     group::{Group, Participant},
     idle::IdleTable,
     lease::{Access, Renewal, Standing},
+    peeks::Peeks,
+    push::{Stamp, Stamps},
     reload::{Reload, ReloadStep},
     rivalry::Rivalry,
     silence::{Silences, Testimony},

@@ -1,4 +1,4 @@
-//! Tries every order in which members stall, step aside, return, hear of each other, invalidate and hand over.
+//! Tries every order in which members stall, step aside, return, hear of each other, invalidate, push replicas and hand over.
 //!
 //! A member may be declared dead if it or its observer has stalled since they were last in contact. No silence lasts for a grace
 //! period. Stepping aside and returning need no cause here, so the result holds whenever [`Stalls`](crate::core::membership::Stalls)
@@ -16,7 +16,7 @@ use std::{
 use siphasher::sip::SipHasher13;
 
 use super::{
-    Group, Invalidated, Participant, Silences, Standing,
+    Group, Invalidated, Participant, Silences, Stamp, Standing,
     handoff::{Place, Vote},
 };
 use crate::{
@@ -47,6 +47,21 @@ enum Move {
     },
     /// An invalidation, or a claim.
     Work(usize),
+    /// A member sends a value that it has loaded before the invalidation.
+    Push {
+        by: usize,
+        of: usize,
+    },
+    /// That value arrives.
+    Receive,
+}
+
+/// A value on its way to a replica.
+#[derive(Clone, Copy, Hash)]
+struct Push {
+    to: usize,
+    stamp: Stamp,
+    label: u64,
 }
 
 /// A rule that the model leaves out, to show that it needs it.
@@ -54,13 +69,15 @@ enum Move {
 enum Omission {
     Doubt,
     HandingOver,
+    Stamp,
 }
 
-/// How often members may stall, and how often they may step aside or return.
+/// How often members may stall, step aside or return, and push a value.
 #[derive(Clone, Copy, Hash)]
 struct Budget {
     stalls: u8,
     steps: u8,
+    pushes: u8,
 }
 
 #[derive(Clone, Hash)]
@@ -72,6 +89,7 @@ struct World<S> {
     outvoted: BTreeSet<usize>,
     /// Those that have confirmed the invalidation, once it has returned.
     confirmed: BTreeSet<usize>,
+    push: Option<Push>,
     omission: Option<Omission>,
 }
 
@@ -100,6 +118,8 @@ trait Service: Clone + Hash {
         false
     }
     fn compare(_world: &mut World<Self>, _by: usize, _of: usize) {}
+    fn push(_world: &mut World<Self>, _by: usize, _of: usize) {}
+    fn receive(_world: &mut World<Self>, _push: Push) {}
     fn work(world: &mut World<Self>, me: usize) -> Result<(), &'static str>;
 }
 
@@ -134,7 +154,7 @@ impl<S: Service> World<S> {
         };
         let nodes = (0..members).map(node).collect();
         let none = BTreeSet::new();
-        Self { nodes, now: Duration::ZERO, left: budget, outvoted: none.clone(), confirmed: none, omission }
+        Self { nodes, now: Duration::ZERO, left: budget, outvoted: none.clone(), confirmed: none, push: None, omission }
     }
 
     fn group(&self, me: usize) -> Arc<Group> {
@@ -152,7 +172,7 @@ impl<S: Service> World<S> {
     }
 
     fn moves(&self) -> Vec<Move> {
-        let mut moves = Vec::new();
+        let mut moves = Vec::from_iter(self.push.map(|_| Move::Receive));
         for (by, node) in self.nodes.iter().enumerate() {
             let group = self.group(by);
             let has_substitute = group.view.alive().any(|it| it.name != *group.view.me() && !it.is_aside());
@@ -168,6 +188,7 @@ impl<S: Service> World<S> {
                     (node.may_suspect.contains(&of) && !node.view[of].is_dead).then_some(Move::Suspect { by, of }),
                 );
                 moves.push(Move::Compare { by, of });
+                moves.extend((self.left.pushes > 0 && self.push.is_none()).then_some(Move::Push { by, of }));
             }
         }
         moves
@@ -205,6 +226,15 @@ impl<S: Service> World<S> {
             Move::Compare { by, of } => {
                 S::compare(self, by, of);
                 self.run(by).and_then(|()| self.run(of))
+            }
+            Move::Push { by, of } => {
+                S::push(self, by, of);
+                Ok(())
+            }
+            Move::Receive => {
+                let push = self.push.take().unwrap();
+                S::receive(self, push);
+                self.run(push.to)
             }
             Move::Work(me) => {
                 S::work(self, me)?;
@@ -245,6 +275,18 @@ struct CacheMember {
     standing: Standing,
     /// It loads one as soon as it has a lease.
     has_old_value: bool,
+    /// The digest of its group, if it has a lease and has compared numbers with all peers.
+    label: Option<u64>,
+    stamp: Stamp,
+    /// Its last stamp before the invalidation. No load of the old value has a later one.
+    old_stamp: Stamp,
+}
+
+impl CacheMember {
+    fn drop_value(&mut self) {
+        self.has_old_value = false;
+        self.stamp.invalidations = self.old_stamp.invalidations + 1;
+    }
 }
 
 impl World<CacheMember> {
@@ -261,7 +303,8 @@ impl Service for CacheMember {
         let mut standing = Standing::new(Duration::ZERO, &Profile::lan(), 1 << 20);
         standing.renew(Duration::ZERO, group, None);
         group.peers().for_each(|peer| standing.verified(peer, 0));
-        Self { standing, has_old_value: true }
+        let stamp = Stamp { incarnation: 1, invalidations: 0, uptime_us: 0 };
+        Self { standing, has_old_value: true, label: Some(group.digest), stamp, old_stamp: stamp }
     }
 
     fn run(world: &mut World<Self>, me: usize) -> Result<bool, &'static str> {
@@ -269,7 +312,14 @@ impl Service for CacheMember {
         let member = &mut world.nodes[me].service;
         let renewal = member.standing.renew(world.now, &group, None);
         member.standing.coherence.forget_epoch();
-        member.has_old_value &= !renewal.must_drop_values;
+        if renewal.must_drop_values {
+            member.drop_value();
+        }
+        // Otherwise states would differ only in a stamp that no push is compared with.
+        if world.confirmed.is_empty() || (world.left.pushes == 0 && world.push.is_none()) {
+            member.stamp = member.old_stamp;
+        }
+        member.label = (renewal.until.is_some() && member.standing.is_complete(&group)).then_some(group.digest);
         member.has_old_value |= renewal.until.is_some() && world.confirmed.is_empty();
         if renewal.until.is_some() && !world.confirmed.is_empty() && world.must_hide_value(me) {
             return Err("a read is stale");
@@ -278,7 +328,9 @@ impl Service for CacheMember {
     }
 
     fn is_decided(world: &World<Self>) -> bool {
-        !world.confirmed.is_empty() && !(0..world.nodes.len()).any(|member| world.must_hide_value(member))
+        let may_push = world.left.pushes > 0 && world.nodes.iter().any(|node| node.service.has_old_value);
+        let may_spread = may_push || world.push.is_some();
+        !world.confirmed.is_empty() && !may_spread && !(0..world.nodes.len()).any(|it| world.must_hide_value(it))
     }
 
     fn compare(world: &mut World<Self>, by: usize, of: usize) {
@@ -293,12 +345,29 @@ impl Service for CacheMember {
             let missed = from.service.standing.coherence.missed_by(learner);
             if let Some(learned) = to.service.standing.coherence.reported(teller, missed) {
                 let replay = from.service.standing.coherence.replay_for(learner, learned);
-                to.service.has_old_value &= !to.service.standing.coherence.learn(teller, &replay);
+                if to.service.standing.coherence.learn(teller, &replay) {
+                    to.service.drop_value();
+                }
             }
         }
         let standing = &mut world.nodes[by].service.standing;
         standing.coherence.told(&peer, standing.coherence.missed_by(&peer));
         standing.verified(&peer, standing.coherence.unverified().1);
+    }
+
+    fn push(world: &mut World<Self>, by: usize, of: usize) {
+        let sender = &world.nodes[by].service;
+        let is_peer = world.group(by).peers().any(|peer| number(peer) == of);
+        if let Some(label) = sender.label.filter(|_| sender.has_old_value && is_peer) {
+            world.push = Some(Push { to: of, stamp: world.nodes[of].service.old_stamp, label });
+            world.left.pushes -= 1;
+        }
+    }
+
+    fn receive(world: &mut World<Self>, push: Push) {
+        let member = &mut world.nodes[push.to].service;
+        let is_current = push.stamp.is_current(&member.stamp) || world.omission == Some(Omission::Stamp);
+        member.has_old_value |= is_current && member.label == Some(push.label);
     }
 
     fn work(world: &mut World<Self>, me: usize) -> Result<(), &'static str> {
@@ -311,7 +380,7 @@ impl Service for CacheMember {
         for member in &members {
             let member = &mut world.nodes[*member].service;
             member.standing.coherence.apply(&Invalidated::Keys(vec!["key".into()]));
-            member.has_old_value = false;
+            member.drop_value();
         }
         world.confirmed = members;
         Ok(())
@@ -390,7 +459,7 @@ fn explore<S: Service>(members: usize, budget: Budget, omission: Option<Omission
 }
 
 fn check<S: Service>(members: usize, stalls: u8, steps: u8) {
-    assert!(explore::<S>(members, Budget { stalls, steps }, None).unwrap() > 100);
+    assert!(explore::<S>(members, Budget { stalls, steps, pushes: 0 }, None).unwrap() > 100);
 }
 
 #[test]
@@ -405,6 +474,13 @@ fn three_members_serve_no_stale_value() {
 }
 
 #[test]
+fn a_push_brings_back_no_stale_value_but_would_without_its_stamp() {
+    let budget = Budget { stalls: 1, steps: 1, pushes: 1 };
+    assert!(explore::<CacheMember>(2, budget, None).unwrap() > 100);
+    assert!(explore::<CacheMember>(2, budget, Some(Omission::Stamp)).unwrap_err().starts_with("a read is stale"));
+}
+
+#[test]
 fn three_members_lose_no_state() {
     check::<ActorHost>(3, 1, 1);
 }
@@ -416,17 +492,20 @@ fn neither_do_they_with_more_faults() {
         check::<CacheMember>(members, stalls, steps);
         check::<ActorHost>(members, stalls, steps);
     }
+    for (members, stalls, steps) in [(2, 1, 2), (3, 1, 0)] {
+        explore::<CacheMember>(members, Budget { stalls, steps, pushes: 1 }, None).unwrap();
+    }
 }
 
 #[test]
 fn the_model_notices_a_missing_rule() {
     assert!(
-        explore::<CacheMember>(2, Budget { stalls: 1, steps: 2 }, Some(Omission::Doubt))
+        explore::<CacheMember>(2, Budget { stalls: 1, steps: 2, pushes: 0 }, Some(Omission::Doubt))
             .unwrap_err()
             .starts_with("a read is stale")
     );
     assert!(
-        explore::<ActorHost>(2, Budget { stalls: 1, steps: 2 }, Some(Omission::HandingOver))
+        explore::<ActorHost>(2, Budget { stalls: 1, steps: 2, pushes: 0 }, Some(Omission::HandingOver))
             .unwrap_err()
             .starts_with("an actor starts")
     );

@@ -23,7 +23,6 @@ use crate::{fs::Durable, key::Key, provider::Answer};
 const BYTES_MAX: u64 = 3 << 20;
 /// The log is compacted at this size.
 const LOG_BYTES_MAX: usize = 4 << 20;
-const ENTRIES: usize = 30_000;
 
 pub(super) struct Answers {
     durable: Durable,
@@ -51,7 +50,7 @@ impl Answers {
     pub(super) fn open(durable: Durable, folder: &Path) -> Self {
         let path = folder.join("answers");
         let log = durable.read(&path).unwrap_or_default();
-        let mut state = State { entries: Cache::with_weighter(ENTRIES, BYTES_MAX, ByLine), unwritten: Vec::new() };
+        let mut state = State { entries: Cache::with_weighter(BYTES_MAX, ByLine), unwritten: Vec::new() };
         for (key, answer) in log.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()) {
             state.apply(key, answer);
         }
