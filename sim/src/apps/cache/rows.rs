@@ -6,7 +6,10 @@ use datad_gossip::{Cache, CacheError, Client, LoadContext};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::ledger::{self, Invalidation};
+use super::{
+    ledger::{self, Invalidation},
+    room::Room,
+};
 use crate::{
     env::{Env, StoreError},
     invariants::s41_cache,
@@ -39,12 +42,13 @@ struct Cleared(BTreeMap<usize, Duration>);
 #[derive(Default)]
 struct Held(BTreeMap<(usize, u8), Duration>);
 
-pub(super) fn cache(env: &Env, refreshes: bool) -> Cache<u8, Value> {
+pub(super) fn cache(env: &Env, refreshes: bool, room: Room) -> Cache<u8, Value> {
     Cache::builder("rows")
         .ttl(TTL)
         .stale_if_error(STALE_IF_ERROR)
         .refresh_after(if refreshes { TTL / 2 } else { Duration::MAX })
         .max_concurrent_loads(env.random(2..20))
+        .max_bytes(room.scarce_bytes(env, KEYS.into()).unwrap_or(1 << 20))
         .batch_loader(load_many)
         .loader(load)
 }
@@ -86,14 +90,16 @@ async fn load(key: u8, context: LoadContext) -> Result<Option<Value>, StoreError
     Ok((row.version > 0 || key >= HOT_KEYS).then(|| Value { version: row.version, loaded: env.elapsed() }))
 }
 
-pub(super) async fn read(client: Client, env: Env) {
+pub(super) async fn read(client: Client, env: Env, room: Room) {
     let cache = rows(&client);
     loop {
         env.think(Duration::from_millis(30)).await;
         if env.chance(0.9) {
             let read = Read::begin(&env, env.random(0..KEYS));
             let result = cache.get(&read.key).await;
-            read.judge_wait(&env, result.is_ok());
+            if room == Room::Ample {
+                read.judge_wait(&env, result.is_ok());
+            }
             read.judge(&client, &env, &result);
             continue;
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use datad_gossip::{Cache, Client, NodeBuilder};
 
-use super::ledger;
+use super::{ledger, room::Room};
 use crate::{
     env::{Env, StoreError},
     invariants::s41_cache,
@@ -15,8 +15,9 @@ const KEYS: std::ops::Range<u8> = 100..160;
 /// More keys than the log of missed invalidations holds.
 const OVERFLOW: std::ops::Range<u32> = 1_000..3_000;
 
-pub(super) fn setup(node: NodeBuilder) -> NodeBuilder {
-    node.cache(&Cache::builder("sparse").ttl(Duration::MAX).max_bytes(1 << 20).loader(|key, _| load(key)))
+pub(super) fn setup(node: NodeBuilder, env: &Env, room: Room) -> NodeBuilder {
+    let max_bytes = room.scarce_bytes(env, KEYS.len() as u64).unwrap_or(1 << 20);
+    node.cache(&Cache::builder("sparse").ttl(Duration::MAX).max_bytes(max_bytes).loader(|key, _| load(key)))
 }
 
 async fn load(key: u32) -> Result<Option<u64>, StoreError> {
