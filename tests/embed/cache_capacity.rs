@@ -99,6 +99,18 @@ async fn with_room_for_two_copies_no_change_of_the_members_causes_a_load() {
 }
 
 #[tokio::test]
+async fn a_rolling_restart_without_pauses_loses_nothing_that_fits_the_remaining_nodes() {
+    let (cache, database) = numbers(with_room_for(400));
+    let mut cluster = cluster(3, &cache).await;
+    read(&cache, &cluster.clients(), 0..600).await;
+    for number in 0..3 {
+        cluster.restart(number).await.unwrap();
+    }
+    read(&cache, &cluster.clients(), 0..600).await;
+    assert_eq!(database.loads.load(SeqCst), 600);
+}
+
+#[tokio::test]
 async fn a_leader_that_has_evicted_a_value_gets_the_replica_if_the_load_fails_or_hangs() {
     let database = Arc::new(Database::default());
     let build = |entries| {

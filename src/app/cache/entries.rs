@@ -106,9 +106,9 @@ mod tests {
 
     use super::*;
 
-    fn insert(entries: &Entries, id: impl Into<Bytes>, value_bytes: u64) {
+    fn insert(entries: &Entries, id: impl Into<Bytes>, value_bytes: u64, role: CopyRole) {
         let entry = Entry { value_bytes, ..Entry::new(None, &[], None, Duration::MAX) };
-        entries.insert(id.into(), entry, CopyRole::Leader);
+        entries.insert(id.into(), entry, role);
     }
 
     fn has(entries: &Entries, id: &str) -> bool {
@@ -119,13 +119,13 @@ mod tests {
     fn keys_that_are_read_in_a_cycle_displace_values_that_were_read_once() {
         let entries = Entries::new(8 << 20, 0);
         for key in 0..1_500 {
-            insert(&entries, format!("large {key}"), 10_000);
+            insert(&entries, format!("large {key}"), 10_000, CopyRole::Reader);
         }
         let read_all = || {
             let mut misses = 0;
             for id in (0..7_000).map(|key| key.to_string()) {
                 if !has(&entries, &id) {
-                    insert(&entries, id, 20);
+                    insert(&entries, id, 20, CopyRole::Reader);
                     misses += 1;
                 }
             }
@@ -138,11 +138,11 @@ mod tests {
     fn an_entry_is_kept_exactly_if_it_fits_the_capacity() {
         for max_bytes in [10_000, 64 << 20, 8 << 30] {
             let entries = Entries::new(max_bytes, 0);
-            insert(&entries, "s", 1);
-            insert(&entries, "x", max_bytes);
-            insert(&entries, "m", max_bytes * 3 / 4);
+            insert(&entries, "s", 1, CopyRole::Leader);
+            insert(&entries, "x", max_bytes, CopyRole::Leader);
+            insert(&entries, "m", max_bytes * 3 / 4, CopyRole::Leader);
             assert_eq!(["s", "x", "m"].map(|id| has(&entries, id)), [true, false, true]);
-            insert(&entries, "l", max_bytes - 257);
+            insert(&entries, "l", max_bytes - 257, CopyRole::Leader);
             assert!(has(&entries, "l"));
             assert_eq!(entries.shard(b"l").read().bytes(), max_bytes);
         }

@@ -81,6 +81,8 @@ pub(super) struct Local {
     pub(super) wants_reports: Notify,
     /// `None` while this node may have values that their leaders lack.
     pub(super) handoff: Mutex<Option<Handoff>>,
+    /// The [`Group::ownership`] to which the roles of the values were last lowered.
+    pub(super) roles: watch::Sender<u64>,
     group: CurrentGroup,
 }
 
@@ -169,6 +171,7 @@ impl Local {
             peeks: Mutex::default(),
             wants_reports: Notify::new(),
             handoff: Mutex::default(),
+            roles: watch::Sender::default(),
             slots: Slots::new(settings.max_concurrent_loads),
             demands: Demands::new(settings.max_concurrent_loads.is_some()),
             retries: Retries {

@@ -119,6 +119,9 @@ pub(super) struct ReplicateMany {
     /// The receiver's role, of which that may not know yet. Release 0.7.0 does not tell it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) role: Option<CopyRole>,
+    /// Whether the sender is about to stop, so that what the receiver leaves out is lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_leaving: bool,
 }
 
 /// Like [`Peek`]. The reply has the first values that fit, or is `None` while the groups differ.
@@ -296,7 +299,7 @@ mod tests {
                 b"\xa2dfromanfvalues\x81\xa2bidAkevalue\x82\xa3kincarnation\x01minvalidations\x02iuptime_us\x03gNothing",
             ),
             (encode(&PeekMany { ids: Vec::new(), group: 1, is_search: true }), b"\xa3cids\x80egroup\x01iis_search\xf5"),
-            (encode(&ReplicateMany { ids: vec![id()], from: node(), role: Some(CopyRole::Leader) }), b"\xa3cids\x81AkdfromandrolefLeader"),
+            (encode(&ReplicateMany { ids: vec![id()], from: node(), role: Some(CopyRole::Leader), is_leaving: true }), b"\xa4cids\x81AkdfromandrolefLeaderjis_leaving\xf5"),
             (encode(&PeekMany { ids: vec![id()], group: 1, is_search: false }), b"\xa2cids\x81Akegroup\x01"),
             (encode(&Caller { node: node(), incarnation: Some(1) }), b"\xa2dnodeankincarnation\x01"),
             (

@@ -68,8 +68,8 @@ impl Local {
 
     /// Copies what the neighbours have, in place of a load that has failed or is slow. Returns it if it is fresh.
     pub(super) async fn copy_from_neighbours(&self, lead: Lead<'_>) -> Option<Entry> {
-        if self.usable(&lead.get.id).is_some() {
-            return None;
+        if let Some(held) = self.usable(&lead.get.id) {
+            return Some(held).filter(|held| held.satisfies(lead.get));
         }
         let group = self.group();
         let asked = Instant::now();

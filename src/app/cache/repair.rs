@@ -30,8 +30,11 @@ use super::{
 };
 use crate::{
     app::common::Retry,
-    core::app::{CopyRole, Group, Participant},
-    key::Key,
+    core::{
+        app::{CopyRole, Group, Participant},
+        membership::MemberState,
+    },
+    key::{Key, NodeName},
 };
 
 /// The most values in one batch, and the batches that one owner copies at once.
@@ -94,7 +97,9 @@ impl Local {
         tokio::select! {
             biased;
             () = self.until_owners_change(&group) => {}
-            () = self.assign_roles(|_, due| due) => {}
+            () = self.assign_roles(|_, due| due) => {
+                self.roles.send_replace(group.ownership);
+            }
         }
         group
     }
@@ -231,7 +236,9 @@ impl Local {
         let context = &self.shared().context;
         let from = context.name.clone();
         let limit = context.config.request_timeout;
-        self.call(owner, &[], &ReplicateMany { ids: ids.to_vec(), from, role: Some(role) }, limit).await == Some(true)
+        let is_leaving = context.services.departing.is_cancelled();
+        self.call(owner, &[], &ReplicateMany { ids: ids.to_vec(), from, role: Some(role), is_leaving }, limit).await
+            == Some(true)
     }
 
     pub(super) async fn on_replicate_many(self: Arc<Self>, _: Key, call: ReplicateMany) -> bool {
@@ -243,15 +250,35 @@ impl Local {
             self.store.reassign(id, |present| present.max(least));
         }
         ids.retain(|id| !self.store.peek(id).is_some_and(|held| held.is_fresh(Instant::now())) && self.may_hold(id));
+        let mut may_wait = call.is_leaving && least == CopyRole::Leader;
         loop {
+            // Several calls like this one copy at once.
+            let count = ids.len() * CONCURRENT_BATCHES;
+            if may_wait && ids.iter().any(|id| !self.store.has_room(id, least, count)) {
+                self.until_roles_follow_departure(&call.from).await;
+                may_wait = false;
+            }
             // Without room, a copy would only bring back what was evicted, and displace another value.
-            ids.retain(|id| call.role.is_none_or(|role| self.store.has_room(id, role)));
+            ids.retain(|id| call.role.is_none_or(|role| self.store.has_room(id, role, 1)));
             if ids.is_empty() {
                 return true;
             }
             let Some(copied) = self.copy_some(from, &ids, least).await else { return false };
             ids.drain(..copied);
         }
+    }
+
+    /// Waits until this node has handed off the keys that it no longer leads. In a rolling restart, those take the room that it needs
+    /// for the keys of the next node that stops.
+    async fn until_roles_follow_departure(&self, leaving: &NodeName) {
+        let has_followed = |ownership: &u64| {
+            let group = self.group();
+            *ownership == group.ownership && !group.is(leaving, MemberState::Serving)
+        };
+        let context = &self.shared().context;
+        let mut roles = self.roles.subscribe();
+        let followed = async { roles.wait_for(has_followed).await.is_ok() };
+        context.services.departing.run_until_cancelled(timeout(context.config.drain_timeout / 2, followed)).await;
     }
 
     /// Copies the values of the first `ids` that fit into one reply, with at `least` this role. Returns their number.

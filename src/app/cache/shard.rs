@@ -123,11 +123,12 @@ impl Shard {
         self.used().0.iter().sum()
     }
 
-    /// Returns whether an entry of the usual size would displace none in its `role`.
-    pub(super) fn has_room(&self, role: CopyRole) -> bool {
+    /// Returns whether `count` entries of the usual size would displace none in their `role`.
+    pub(super) fn has_room(&self, role: CopyRole, count: usize) -> bool {
         let used = self.used();
         let usual_bytes = self.bytes().checked_div(self.count() as u64).unwrap_or(ENTRY_BYTES);
-        used[role] + usual_bytes <= RoleBudget::new(self.max_bytes).limit(role, used)
+        used[role].saturating_add(usual_bytes.saturating_mul(count as u64))
+            <= RoleBudget::new(self.max_bytes).limit(role, used)
     }
 
     /// Stores `entry` if it fits. Returns the number of evictions, which may include this entry.
@@ -175,7 +176,16 @@ impl Shard {
         }
         let mut displaced = Vec::new();
         self.limit(role, budget);
-        self.tables[role as usize].insert_with_lifecycle(id.clone(), held, &mut displaced);
+        // A leader's copy displaces an old one at once, because its second use would otherwise cost a load.
+        let is_used = role == CopyRole::Leader || held.is_read.load(Relaxed);
+        let table = &mut self.tables[role as usize];
+        // A replacement is no sign of use: a replica that reads a cold key gets its value twice.
+        if let Err((id, held)) = table.replace_with_lifecycle(id.clone(), held, true, &mut displaced) {
+            table.insert_with_lifecycle(id, held, &mut displaced);
+        }
+        if is_used {
+            table.get(&id);
+        }
         for other in CopyRole::ALL {
             if self.bytes() > self.max_bytes {
                 self.limit(other, budget);
@@ -239,7 +249,7 @@ mod tests {
         assert_eq!(fill(&mut shard, 200..260, Replica), [40, 60, 0]);
         assert_eq!(fill(&mut shard, 300..330, Leader), [10, 60, 30]);
         assert_eq!(fill(&mut shard, 330..380, Leader), [5, 15, 80]);
-        assert!(shard.has_room(Leader) && !shard.has_room(Replica));
+        assert!(shard.has_room(Leader, 10) && !shard.has_room(Leader, 11) && !shard.has_room(Replica, 1));
         assert_eq!(fill(&mut shard, 400..900, Leader), [5, 5, 90]);
         shard.clear();
         assert_eq!(fill(&mut shard, 0..200, Leader), [0, 0, 100]);
@@ -258,6 +268,29 @@ mod tests {
             missing.len()
         };
         assert_eq!([(); 20].map(|()| read_all())[19], 0);
+    }
+
+    #[test]
+    fn a_leader_keeps_new_keys_in_place_of_old_ones() {
+        let mut shard = Shard::new(100_000, HotShare::Most, 0);
+        fill(&mut shard, 0..200, Leader);
+        fill(&mut shard, 200..280, Leader);
+        assert!((200..280).all(|key| shard.peek(&id(key)).is_some()));
+    }
+
+    #[test]
+    fn a_scan_that_inserts_each_replica_twice_displaces_no_hot_one() {
+        let mut shard = Shard::new(4_000_000, HotShare::Most, 0);
+        fill(&mut shard, 10_000..14_000, Leader);
+        fill(&mut shard, 0..50, Replica);
+        for key in (0..50).cycle().take(500) {
+            shard.read(&id(key));
+        }
+        for key in 1_000..4_000 {
+            fill(&mut shard, key..key + 1, Replica);
+            fill(&mut shard, key..key + 1, Replica);
+        }
+        assert!((0..50).all(|key| shard.role_of(&id(key)) == Some(Replica)));
     }
 
     #[test]

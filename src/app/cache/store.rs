@@ -110,9 +110,9 @@ impl Store {
         usage
     }
 
-    /// Returns whether a value of `id` would displace none in its `role`.
-    pub(super) fn has_room(&self, id: &[u8], role: CopyRole) -> bool {
-        self.entries.shard(id).read().has_room(role)
+    /// Returns whether `count` values, such as that of `id`, would displace none in their `role`.
+    pub(super) fn has_room(&self, id: &[u8], role: CopyRole, count: usize) -> bool {
+        self.entries.shard(id).read().has_room(role, count.div_ceil(self.entries.shards().len()))
     }
 
     /// Changes the role of an entry, if it is still held.
