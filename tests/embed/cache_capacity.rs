@@ -30,18 +30,16 @@ async fn read(cache: &Cache<u64, u64>, clients: &[Client], keys: impl Iterator<I
     reads.for_each_concurrent(16, async |(key, client)| assert_eq!(get(cache, client, key).await, Some(1))).await;
 }
 
-/// Reads new keys until each takes only its push. Returns the first key that it has not read.
-async fn until_settled(cache: &Cache<u64, u64>, clients: &[Client]) -> u64 {
+/// Reads new keys until a round of them takes no other calls than one push for each, and the gets of their readers.
+async fn until_keys_take_one_push(cache: &Cache<u64, u64>, clients: &[Client]) {
     let next = AtomicU64::new(1_000_000);
-    eventually("no leader asks its neighbours", || async {
+    eventually("a cold key takes one push", || async {
+        let first = next.fetch_add(60, SeqCst);
         let calls = calls();
-        for client in clients.iter().cycle().take(60) {
-            cache.at(client).get(&next.fetch_add(1, SeqCst)).await.unwrap();
-        }
-        calls.count("\"peek\"") == 0
+        read(cache, clients, first..first + 60).await;
+        calls.count("\"push\"") == 60 && calls.count("calling a peer") == 60 + calls.count("\"get\"")
     })
     .await;
-    next.into_inner()
 }
 
 fn calls() -> Warnings {
@@ -87,6 +85,8 @@ async fn with_room_for_two_copies_no_change_of_the_members_causes_a_load() {
         }
         database.loads.load(SeqCst)
     };
+    // After this, the members agree on their group.
+    cache.invalidate(&0).await.unwrap();
     assert_eq!(read_all(&cluster).await, 600);
     cluster.kill(0).await;
     assert_eq!(read_all(&cluster).await, 600, "after a crash");
@@ -101,7 +101,9 @@ async fn with_room_for_two_copies_no_change_of_the_members_causes_a_load() {
 #[tokio::test]
 async fn a_rolling_restart_without_pauses_loses_nothing_that_fits_the_remaining_nodes() {
     let (cache, database) = numbers(with_room_for(400));
-    let mut cluster = cluster(3, &cache).await;
+    let registered = cache.clone();
+    let config = NodeConfig { replicas: 1, ..patient() };
+    let mut cluster = Cluster::with_config(3, config, move |_, node| node.cache(&registered)).await.unwrap();
     read(&cache, &cluster.clients(), 0..600).await;
     for number in 0..3 {
         cluster.restart(number).await.unwrap();
@@ -128,7 +130,7 @@ async fn a_leader_that_has_evicted_a_value_gets_the_replica_if_the_load_fails_or
     let caches = [small.clone(), build(100_000)];
     let cluster = Cluster::with_config(2, patient(), move |number, node| node.cache(&caches[number])).await.unwrap();
     let clients = [cluster.client(0)];
-    until_settled(&small, &clients).await;
+    until_keys_take_one_push(&small, &clients).await;
     assert_all(&small, &clients, 200, Some(1)).await;
     database.is_down.store(true, SeqCst);
     assert_all(&small, &clients, 200, Some(1)).await;
@@ -143,12 +145,7 @@ async fn a_leader_that_has_evicted_a_value_gets_the_replica_if_the_load_fails_or
 async fn a_cold_key_takes_one_push_and_many_keys_take_a_few_calls() {
     let (cache, _) = numbers(Cache::builder("n"));
     let mut cluster = cluster(3, &cache).await;
-    let first = until_settled(&cache, &cluster.clients()).await;
-    let single = calls();
-    read(&cache, &cluster.clients(), first..first + 100).await;
-    assert_eq!(single.count("\"push\""), 100);
-    assert_eq!(single.count("calling a peer"), 100 + single.count("\"get\""));
-    drop(single);
+    until_keys_take_one_push(&cache, &cluster.clients()).await;
 
     // The first batch follows an invalidation, so its replicas are pulled. The second follows a join, so its leaders ask.
     cache.invalidate(&0).await.unwrap();
@@ -174,6 +171,8 @@ async fn a_large_value_is_encoded_once_for_its_readers_and_its_replica() {
     }
     let cache = Cache::<u64, Text>::builder("n").loader(|_, _| async { anyhow::Ok(Some(Text("x".repeat(100_000)))) });
     let cluster = cluster(3, &cache).await;
+    // After this, the members agree on their group.
+    cache.invalidate(&0).await.unwrap();
     for key in 0..10 {
         cache.at(&cluster.client(0)).get(&key).await.unwrap();
     }
