@@ -11,7 +11,7 @@ use crate::core::app::{CopyRole, RoleBudget, RoleBytes};
 
 /// The memory of an entry beside its key and value: its slot, with the spare capacity of the table, and the headers of its allocations.
 const ENTRY_BYTES: u64 = 256;
-/// A table derives the share of its hot entries anew at each change of its capacity. In these units, that never rounds.
+/// A table recomputes the share of its hot entries whenever its capacity changes. In these units, that has no rounding error.
 const UNITS_PER_BYTE: u64 = 32;
 /// More than any machine has, and exact as a float.
 const BYTES_MAX: u64 = 1 << 47;

@@ -1,6 +1,6 @@
 //! Notices when nobody is left to tell a member what it has missed.
 //!
-//! While a member stands still, its peers may invalidate without it. Only they know of that, and a restart makes them forget it.
+//! While a member is paused, its peers may invalidate without it. Only they have a record of that, and lose it when they restart.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::core::app::group::Participant;
 pub(super) struct Witnesses {
     /// After a short gap, one of these will do. Otherwise a busy machine would empty all its members whenever one dies.
     any: BTreeSet<Participant>,
-    /// After a long gap, each of these is needed, because the others may have stood still too.
+    /// After a long gap, each of these is needed, because the others may have been paused too.
     all: BTreeSet<Participant>,
 }
 
