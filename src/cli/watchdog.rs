@@ -4,6 +4,9 @@
 //! tokio updates a worker's busy time at least every 61 polls, and counts how often it parks. An unparked worker whose
 //! busy time does not change is therefore stuck in a poll. The watchdog runs on its own thread, and resets its timers
 //! if it was suspended too (SIGSTOP, a paused virtual machine).
+//!
+//! A stuck worker may be the last one that polled the sockets, while the others sleep until it hands them work (tokio issue 4730).
+//! The watchdog wakes one of those with an empty task, so that the node keeps serving, including the metric that reports the problem.
 
 use std::{
     sync::{
@@ -57,6 +60,7 @@ impl Watchdog {
         let stuck = Arc::new(AtomicU64::new(0));
         let running = Arc::new(());
         let metrics = handle.metrics();
+        let runtime = handle.clone();
         let noted = stuck.clone();
         let watching = Arc::downgrade(&running);
         let began = std::time::Instant::now();
@@ -71,6 +75,9 @@ impl Watchdog {
                 });
                 let stuck = workers.check(began.elapsed(), limits.check, samples.collect());
                 let longest = stuck.iter().copied().max().unwrap_or_default();
+                if !longest.is_zero() {
+                    runtime.spawn(async {});
+                }
                 noted.store(stuck.iter().filter(|since| **since >= limits.report).count() as u64, Ordering::Relaxed);
                 if is_watched && longest < limits.report {
                     systemd::alive();
