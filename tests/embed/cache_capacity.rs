@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use datad_gossip::{Cache, CacheBuilder, Client, config::NodeConfig, testing::Cluster};
 use futures::{StreamExt, stream};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -100,16 +101,32 @@ async fn with_room_for_two_copies_no_change_of_the_members_causes_a_load() {
 
 #[tokio::test]
 async fn a_rolling_restart_without_pauses_loses_nothing_that_fits_the_remaining_nodes() {
-    let (cache, database) = numbers(with_room_for(400));
+    let restart = async |replicas| {
+        let (cache, database) = numbers(with_room_for(400));
+        let registered = cache.clone();
+        let config = NodeConfig { replicas, ..patient() };
+        let mut cluster = Cluster::with_config(3, config, move |_, node| node.cache(&registered)).await.unwrap();
+        read(&cache, &cluster.clients(), 0..600).await;
+        for number in 0..3 {
+            cluster.restart(number).await.unwrap();
+        }
+        read(&cache, &cluster.clients(), 0..600).await;
+        database.loads.load(SeqCst)
+    };
+    assert_eq!(tokio::join!(Box::pin(restart(1)), Box::pin(restart(2))), (600, 600));
+}
+
+#[tokio::test]
+async fn values_that_exceed_one_reply_take_a_call_for_each_further_reply() {
+    let loader = |key: u64, _| async move { anyhow::Ok(Some(Bytes::from(vec![key as u8; 200_000]))) };
+    let cache = Cache::<u64, Bytes>::builder("n").max_bytes(1 << 30).loader(loader);
     let registered = cache.clone();
     let config = NodeConfig { replicas: 1, ..patient() };
-    let mut cluster = Cluster::with_config(3, config, move |_, node| node.cache(&registered)).await.unwrap();
-    read(&cache, &cluster.clients(), 0..600).await;
-    for number in 0..3 {
-        cluster.restart(number).await.unwrap();
-    }
-    read(&cache, &cluster.clients(), 0..600).await;
-    assert_eq!(database.loads.load(SeqCst), 600);
+    let cluster = Cluster::with_config(2, config, move |_, node| node.cache(&registered)).await.unwrap();
+    let calls = calls();
+    let values = cache.at(&cluster.client(0)).get_many(&Vec::from_iter(0..400)).await.unwrap();
+    assert!(values.iter().zip(0..400).all(|(value, key)| value.as_ref().unwrap()[199_999] == key as u8));
+    assert!((2..=4).contains(&calls.count("\"get-many\"")) && calls.count("\"get\"") == 0);
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ use super::{
     messages::{Found, Get, GetMany, PeekMany, Pushed, into_calls},
     settings::Loader,
 };
-use crate::{core::app::Participant, util::counted::Counted};
+use crate::{core::app::Participant, encoding::value, util::counted::Counted};
 
 /// The most keys of a batch, whose task does not yield between them.
 pub(super) const KEYS_MAX: usize = 4_096;
@@ -188,11 +188,24 @@ impl Local {
         loaded.await.unwrap_or_else(|_| Err(self.not_running()))
     }
 
-    async fn call_for(&self, peer: Participant, queue: Queue<Get, Option<Found>>) {
-        let (gets, senders): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
-        let replies = self.call(&peer, &[], &GetMany(gets), self.shared().context.config.request_timeout).await;
-        for (sender, reply) in senders.into_iter().zip(replies.unwrap_or_default()) {
-            let _ = sender.send(reply);
+    /// Gets the values of `queue` from `peer`, in as many calls as their size requires.
+    async fn call_for(&self, peer: Participant, mut queue: Queue<Get, Option<Found>>) {
+        let mut count = queue.len();
+        while !queue.is_empty() {
+            // The last ones go first, because a full cache has evicted the first ones.
+            let part = queue.split_off(queue.len().saturating_sub(count));
+            let gets = GetMany(part.iter().map(|(get, _)| get.clone()).collect());
+            let replies = self.call(&peer, &[], &gets, self.shared().context.config.request_timeout).await;
+            let Some(replies) = replies else { return };
+            count = fitting_values(&replies);
+            for (place, ((get, sender), reply)) in part.into_iter().zip(replies).enumerate() {
+                // A first value that does not fit needs a call of its own.
+                if reply.is_some() || place == 0 {
+                    let _ = sender.send(reply);
+                } else {
+                    queue.push((get, sender));
+                }
+            }
         }
     }
 
@@ -250,4 +263,11 @@ impl Local {
         });
         join_all(answers).await;
     }
+}
+
+/// Estimates how many values such as these fit into one reply.
+fn fitting_values(replies: &[Option<Found>]) -> usize {
+    let bytes: usize = replies.iter().flatten().map(Found::size_bytes).sum();
+    let usual_bytes = bytes.div_ceil(replies.iter().flatten().count().max(1));
+    value::BYTES_MAX.checked_div(usual_bytes).unwrap_or(0).max(1)
 }

@@ -48,6 +48,14 @@ const ATTEMPTS: usize = 5;
 /// The ids that each owner has to copy, for each of its roles.
 type Copies = BTreeMap<(Participant, CopyRole), Vec<Bytes>>;
 
+#[derive(Clone, Copy)]
+enum RoleChange {
+    Lower,
+    Raise,
+    /// Displaces no value of the new role, which may still await its handoff.
+    RaiseIntoRoom,
+}
+
 impl Local {
     /// Repairs the replicas after each change of the group, and a last time when this node leaves.
     pub(super) async fn keep_replicas(&self) {
@@ -97,7 +105,7 @@ impl Local {
         tokio::select! {
             biased;
             () = self.until_owners_change(&group) => {}
-            () = self.assign_roles(|_, due| due) => {
+            () = self.assign_roles(&[RoleChange::Lower, RoleChange::Raise]) => {
                 self.roles.send_replace(group.ownership);
             }
         }
@@ -108,7 +116,7 @@ impl Local {
     async fn keep_promoting(&self) {
         loop {
             let group = self.group();
-            self.assign_roles(Ord::max).await;
+            self.assign_roles(&[RoleChange::RaiseIntoRoom]).await;
             self.until_owners_change(&group).await;
         }
     }
@@ -138,13 +146,21 @@ impl Local {
         self.handoff.lock().expect("no panic under this lock")
     }
 
-    /// Gives each value the role that `choose` picks from its present one and the one that is due.
-    async fn assign_roles(&self, choose: fn(CopyRole, CopyRole) -> CopyRole) {
-        for (id, present) in self.store.collect(|id, _, role| Some((id.clone(), role))).await {
-            tokio::task::coop::consume_budget().await;
-            let due = self.role_of(&id);
-            if choose(present, due) != present {
-                self.store.reassign(&id, |present| choose(present, due));
+    /// Moves the values towards the roles that are due, with one kind of change after the other.
+    async fn assign_roles(&self, changes: &[RoleChange]) {
+        let held = self.store.collect(|id, _, role| Some((id.clone(), role))).await;
+        for change in changes {
+            for (id, present) in &held {
+                tokio::task::coop::consume_budget().await;
+                let due = self.role_of(id);
+                match change {
+                    RoleChange::Lower if due < *present => self.store.reassign(id, |present| present.min(due)),
+                    RoleChange::RaiseIntoRoom if due > *present && !self.store.has_room(id, due, 1) => {}
+                    RoleChange::Raise | RoleChange::RaiseIntoRoom if due > *present => {
+                        self.store.reassign(id, |present| present.max(due));
+                    }
+                    _ => {}
+                }
             }
         }
     }
@@ -246,10 +262,8 @@ impl Local {
         let Some(from) = group.on(&call.from) else { return false };
         let least = call.role.unwrap_or(CopyRole::Replica);
         let mut ids = call.ids;
-        for id in &ids {
-            self.store.reassign(id, |present| present.max(least));
-        }
-        ids.retain(|id| !self.store.peek(id).is_some_and(|held| held.is_fresh(Instant::now())) && self.may_hold(id));
+        // Without room, a copy would only bring back what was evicted, and displace another value.
+        let has_room = |id: &[u8]| call.role.is_none_or(|role| self.store.has_room(id, role, 1));
         let mut may_wait = call.is_leaving && least == CopyRole::Leader;
         loop {
             // Several calls like this one copy at once.
@@ -258,12 +272,17 @@ impl Local {
                 self.until_roles_follow_departure(&call.from).await;
                 may_wait = false;
             }
-            // Without room, a copy would only bring back what was evicted, and displace another value.
-            ids.retain(|id| call.role.is_none_or(|role| self.store.has_room(id, role, 1)));
+            ids.retain(|id| has_room(id));
+            for id in &ids {
+                self.store.reassign(id, |present| present.max(least));
+            }
+            ids.retain(|id| {
+                !self.store.peek(id).is_some_and(|held| held.is_fresh(Instant::now())) && self.may_hold(id)
+            });
             if ids.is_empty() {
                 return true;
             }
-            let Some(copied) = self.copy_some(from, &ids, least).await else { return false };
+            let Some(copied) = self.copy_some(from, &ids, least, has_room).await else { return false };
             ids.drain(..copied);
         }
     }
@@ -282,7 +301,13 @@ impl Local {
     }
 
     /// Copies the values of the first `ids` that fit into one reply, with at `least` this role. Returns their number.
-    pub(super) async fn copy_some(&self, from: &Participant, ids: &[Bytes], least: CopyRole) -> Option<usize> {
+    pub(super) async fn copy_some(
+        &self,
+        from: &Participant,
+        ids: &[Bytes],
+        least: CopyRole,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Option<usize> {
         if !self.acquire_lease().await {
             return None;
         }
@@ -294,7 +319,9 @@ impl Local {
         for (found, ticket) in values.into_iter().zip(&tickets) {
             tokio::task::coop::consume_budget().await;
             let in_transit = found.in_transit(asked);
-            if let Some(entry) = self.import(found, in_transit).filter(|entry| !entry.is_foreign) {
+            if let Some(entry) =
+                self.import(found, in_transit).filter(|entry| !entry.is_foreign && is_wanted(&ticket.id))
+            {
                 ticket.insert(&entry, self.role_of(&ticket.id).max(least));
             }
         }

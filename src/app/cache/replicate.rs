@@ -135,7 +135,7 @@ impl Local {
             let group = local.group();
             while !ids.is_empty()
                 && let Some(from) = group.on(&from)
-                && let Some(copied) = local.copy_some(from, &ids, CopyRole::Replica).await
+                && let Some(copied) = local.copy_some(from, &ids, CopyRole::Replica, |_| true).await
             {
                 ids.drain(..copied);
             }
