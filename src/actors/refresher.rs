@@ -37,7 +37,7 @@ use crate::{
         mailbox::{Envelope, receives},
         ports::refresher::Request,
     },
-    util::ttl_map::TtlMap,
+    util::{ticks, ttl_map::TtlMap},
 };
 
 /// How often the actor looks for keys that are due.
@@ -102,7 +102,7 @@ impl Actor for Refresher {
 
     async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { parts, update, forget, activity } = args;
-        myself.send_interval(TICK, || Message::Tick);
+        ticks::send_every(&myself, TICK, || Message::Tick);
         let next_walk = parts.context.uptime();
         let rng = parts.context.rng();
         let schedule = Schedule::default();

@@ -16,6 +16,7 @@ use crate::{
         ports::router::Request,
         shared::parts,
     },
+    util::ticks,
 };
 
 /// The aggregation interval. Each run takes a few microseconds per peer.
@@ -51,7 +52,7 @@ impl Actor for Router {
     type Arguments = Parts;
 
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
-        myself.send_interval(TICK, || Message::Tick);
+        ticks::send_every(&myself, TICK, || Message::Tick);
         let mut views = parts.lookup.view.subscribe();
         let seeded = PeerStats::default()
             .renewed(parts.lookup.view.load().alive().map(|member| &member.name), Some(parts.context.world.seed()));

@@ -43,6 +43,7 @@ use crate::{
         ports::membership::Request,
         shared::parts,
     },
+    util::ticks,
 };
 
 /// How long a member whose record is gone is kept while it answers, in times to live of a lease.
@@ -128,7 +129,7 @@ impl Actor for Membership {
 
     async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { parts, etcd, incarnation, facts } = args;
-        myself.send_interval(parts.context.config.profile.gossip_interval, || Message::Tick);
+        ticks::send_every(&myself, parts.context.config.profile.gossip_interval, || Message::Tick);
         let facts = NodeInfo { clock: Some(parts.context.world.unix_ms()), ..facts };
         let (announcements, announced) = watch::channel(facts.clone());
         let (mirror, mirrored) = watch::channel(None);

@@ -18,6 +18,7 @@
 //! | `published` | a snapshot that one task replaces and others read without locks |
 //! | `rate_limiter` | GCRA, alone or by key |
 //! | `single_flight` | concurrent callers share one run of an operation |
+//! | `ticks` | periodic messages to an actor |
 //! | `trace` | trace context across nodes |
 //! | `ttl_map` | a bounded cache whose entries expire |
 //! | `yielding` | a yield that does not wait for a busy thread |
@@ -42,6 +43,7 @@ pub(crate) mod rate_limiter;
 pub(crate) mod running_time;
 pub(crate) mod sharded;
 pub(crate) mod single_flight;
+pub(crate) mod ticks;
 pub(crate) mod trace;
 pub(crate) mod ttl_map;
 pub(crate) mod yielding;

@@ -54,7 +54,7 @@ use crate::{
     operations::pages::{Page, page},
     provider::UpdateReason,
     runtime::ports::balancer::{Request, Summary},
-    util::expiry_map::ExpiryMap,
+    util::{expiry_map::ExpiryMap, ticks},
 };
 
 /// How often the actor checks its timers.
@@ -97,7 +97,7 @@ impl Actor for Balancer {
     type Arguments = Parts;
 
     async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
-        myself.send_interval(TICK, || Message::Tick);
+        ticks::send_every(&myself, TICK, || Message::Tick);
         // One updater is reserved for requests.
         let config = &parts.context.config;
         let limits = &parts.context.limits;

@@ -46,6 +46,7 @@ use crate::{
         ports::catalog::Request,
         shared::parts,
     },
+    util::ticks,
 };
 
 /// The capacity of the catalog, about ten megabytes on disk and in memory. Further intents are refused.
@@ -113,7 +114,7 @@ impl Actor for CatalogKeeper {
             info!(intents = catalog.len(), pending = catalog.pending().count(), "catalog loaded");
         }
         parts.lookup.policy.show_all(&catalog);
-        myself.send_interval(TICK, || Message::Tick);
+        ticks::send_every(&myself, TICK, || Message::Tick);
         let rng = parts.context.rng();
         let next_collect = parts.context.uptime() + parts.context.limits.collect_interval;
         let mut state = State {

@@ -44,6 +44,8 @@ use crate::{
 const GONE_TICKS: u32 = 5;
 /// Rounds of gossip in which a goodbye can spread.
 const GOODBYE_ROUNDS: u32 = 2;
+/// chitchat makes up for all rounds that it has missed. Beyond this number, that is prevented.
+const MISSED_ROUNDS_MAX: u32 = 500;
 /// The gossip key of a late node's grace period, in seconds. A node that has never been late does not set it.
 const GRACE_KEY: &str = "grace";
 
@@ -60,6 +62,8 @@ pub(crate) struct Membership;
 pub(crate) struct State {
     local_view: LocalView,
     chitchat: ChitchatHandle,
+    transport: QuicTransport,
+    ticked_at: Duration,
     identities: SharedIdentities,
     rng: StdRng,
     ticks: u32,
@@ -97,8 +101,10 @@ impl Actor for Membership {
         let departed = DepartedSync::default();
         let reaper = Reaper::default();
         let mut state = State {
+            ticked_at: local_view.parts.context.uptime(),
             local_view,
             chitchat,
+            transport,
             identities,
             rng,
             ticks: 0,
@@ -123,6 +129,7 @@ impl Actor for Membership {
         match message {
             Message::Tick => {
                 state.local_view.parts.lifecycle.check_incarnation(state.local_view.incarnation)?;
+                state.skip_missed_rounds().await?;
                 state.tick(&myself).await;
             }
             Message::Asked(asked) => state.asked(asked.open()).await,
@@ -211,6 +218,25 @@ impl State {
         self.seek_unlisted();
         self.departed.ask(&self.local_view, self.ticks, GONE_TICKS, &mut self.rng, myself);
         self.reaper.poll(&self.local_view);
+    }
+
+    /// Moves chitchat's state to a new task after a long pause or a jump of the clock, because its interval cannot be reset.
+    async fn skip_missed_rounds(&mut self) -> anyhow::Result<()> {
+        let context = &self.local_view.parts.context;
+        let profile = &context.config.profile;
+        let pause = context.uptime() - std::mem::replace(&mut self.ticked_at, context.uptime());
+        if pause <= profile.gossip_interval * MISSED_ROUNDS_MAX {
+            return Ok(());
+        }
+        let config = chitchat_config(self.chitchat.chitchat_id().clone(), profile);
+        let successor = spawn_chitchat(config, Vec::new(), &self.transport).await?;
+        let mut state = self.chitchat.chitchat().lock_owned().await;
+        std::mem::swap(&mut *state, &mut *successor.chitchat().lock().await);
+        // The former task would answer from the empty state, so that stays locked until the task has ended.
+        let former = std::mem::replace(&mut self.chitchat, successor);
+        former.abort();
+        let _ = former.shutdown().await;
+        Ok(())
     }
 
     /// Measures how late this round is, limits requests accordingly, and tells the other members.

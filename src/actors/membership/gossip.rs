@@ -20,7 +20,7 @@ use chitchat::{
     transport::{Socket, Transport},
 };
 use tokio::{
-    sync::{Mutex, mpsc},
+    sync::{Mutex, OwnedMutexGuard, mpsc},
     time::Instant,
 };
 use tracing::{debug, error};
@@ -53,25 +53,53 @@ impl SharedIdentities {
     }
 }
 
-/// Opens the one socket that chitchat asks for.
-pub(super) struct QuicTransport {
-    node: Arc<Parts>,
-    parts: Mutex<Option<(mpsc::Receiver<Gossip>, SharedIdentities)>>,
-}
+/// Opens sockets for chitchat. They have the same state, so each begins to work when the one before it has been dropped.
+pub(super) struct QuicTransport(Arc<Mutex<QuicSocket>>);
 
 impl QuicTransport {
     pub(super) fn new(node: Parts, inbox: mpsc::Receiver<Gossip>, identities: SharedIdentities) -> Self {
-        Self { node: Arc::new(node), parts: Mutex::new(Some((inbox, identities))) }
+        let pacing = Pacing::new(node.context.config.profile.gossip_interval);
+        Self(Arc::new(Mutex::new(QuicSocket {
+            node: Arc::new(node),
+            inbox,
+            identities,
+            pacing,
+            origin: Instant::now(),
+        })))
     }
 }
 
 #[async_trait]
 impl Transport for QuicTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let parts = self.parts.lock().await.take();
-        let (inbox, identities) = parts.ok_or_else(|| anyhow::anyhow!("the transport opens once"))?;
-        let pacing = Pacing::new(self.node.context.config.profile.gossip_interval);
-        Ok(Box::new(QuicSocket { node: self.node.clone(), inbox, identities, pacing, origin: Instant::now() }))
+        Ok(Box::new(SocketLease { shared: self.0.clone(), held: None }))
+    }
+}
+
+struct SocketLease {
+    shared: Arc<Mutex<QuicSocket>>,
+    held: Option<OwnedMutexGuard<QuicSocket>>,
+}
+
+impl SocketLease {
+    async fn socket(&mut self) -> &mut QuicSocket {
+        let held = match self.held.take() {
+            Some(held) => held,
+            None => self.shared.clone().lock_owned().await,
+        };
+        self.held.insert(held)
+    }
+}
+
+#[async_trait]
+impl Socket for SocketLease {
+    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        self.socket().await.send(to, &message);
+        Ok(())
+    }
+
+    async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        Ok(self.socket().await.recv().await)
     }
 }
 
@@ -83,20 +111,19 @@ struct QuicSocket {
     origin: Instant,
 }
 
-#[async_trait]
-impl Socket for QuicSocket {
-    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+impl QuicSocket {
+    fn send(&mut self, to: SocketAddr, message: &ChitchatMessage) {
         let is_opening = matches!(message, ChitchatMessage::Syn { .. });
         if !self.node.peers.net.is_connected(to) {
             self.pacing.reset(to);
         } else if is_opening && !self.pacing.admit(self.origin.elapsed(), to) {
-            return Ok(());
+            return;
         }
         let mut bytes = Vec::with_capacity(message.serialized_len());
         message.serialize(&mut bytes);
         if bytes.len() > GOSSIP_BYTES_MAX {
             error!(bytes = bytes.len(), "dropping an oversized gossip message");
-            return Ok(());
+            return;
         }
         let is_for_anyone = !is_opening || take_seed(&self.node, to);
         let gossiped = if is_for_anyone { Vec::new() } else { self.identities.lock().names_at(to) };
@@ -104,10 +131,9 @@ impl Socket for QuicSocket {
         self.node.peers.net.gossip(to, bytes.into(), move |name| {
             is_for_anyone || gossiped.iter().any(|other| other == name.as_str()) || is_known(&node, to, name)
         });
-        Ok(())
     }
 
-    async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+    async fn recv(&mut self) -> (SocketAddr, ChitchatMessage) {
         loop {
             // The other end closes only when the node stops; there is nothing to report then.
             let Some((from, bytes)) = self.inbox.recv().await else { return std::future::pending().await };
@@ -120,7 +146,7 @@ impl Socket for QuicSocket {
                     if matches!(message, ChitchatMessage::SynAck { .. }) {
                         self.pacing.reset(from);
                     }
-                    return Ok((from, message));
+                    return (from, message);
                 }
                 Err(error) => debug!(%from, %error, "malformed gossip dropped"),
             }

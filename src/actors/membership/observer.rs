@@ -35,6 +35,7 @@ use crate::{
     net::{CallError, Net},
     operations::observer_feed::{FeedState, merge},
     runtime::{gossip::SharedMark, ports::membership::Request},
+    util::ticks,
 };
 
 /// Members that an observer follows at once: one may be cut off from the others, or die.
@@ -84,7 +85,7 @@ impl Actor for Observer {
 
     async fn pre_start(&self, myself: ActorRef<Message>, args: Arguments) -> Result<State, ActorProcessingErr> {
         let Arguments { parts, incarnation, facts, mark } = args;
-        myself.send_interval(parts.context.config.profile.gossip_interval, || Message::Tick);
+        ticks::send_every(&myself, parts.context.config.profile.gossip_interval, || Message::Tick);
         let rng = parts.context.rng();
         let mut state = State {
             local_view: LocalView::new(parts, incarnation, facts, mark),

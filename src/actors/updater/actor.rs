@@ -29,6 +29,7 @@ use crate::{
     net::wire::Ensured,
     provider::UpdateReason,
     runtime::ports::updater::{Queues, Request, Waiter},
+    util::ticks,
 };
 
 /// The retry delay after a request is rejected.
@@ -47,7 +48,7 @@ impl Actor for Updater {
         let limits = OriginLimits::new(&parts.context.present.borrow().origin_limits);
         *parts.routing.origins.limits() = limits;
         let lanes = Lanes::new(&parts.context.config, parts.context.world.resources());
-        myself.send_interval(STALL_CHECK_INTERVAL, || Message::CheckStalls);
+        ticks::send_every(&myself, STALL_CHECK_INTERVAL, || Message::CheckStalls);
         let running = BTreeMap::new();
         let tickets = BTreeMap::new();
         Ok(State { parts, flights, lanes, running, tickets, dispatch_at: None, myself, rng })
