@@ -278,6 +278,10 @@ struct Readme;
 #[doc = include_str!("../docs/messages.md")]
 struct MessagesGuide;
 
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/your-tables.md")]
+struct TablesGuide;
+
 #[cfg(all(doctest, feature = "metrics"))]
 #[doc = include_str!("../docs/observing.md")]
 struct ObservingGuide;

@@ -5,10 +5,12 @@ use quote::{format_ident, quote};
 use syn::{Error, Ident, ImplItem, ImplItemConst, ImplItemFn, ItemImpl, Type, parse_quote};
 
 use crate::{
-    method::{Method, remove_own_attributes},
+    method::{Method, named, remove_own_attributes},
     options::{Kind, Options},
     returns::last_segment,
 };
+
+const SUMMARY: &str = "summary";
 
 pub(crate) struct Block {
     pub(crate) kind: Kind,
@@ -21,6 +23,8 @@ pub(crate) struct Block {
     pub(crate) constants: Vec<ImplItemConst>,
     /// `migrate` of a durable actor, or `merge` of one in memory.
     pub(crate) hook: Option<ImplItemFn>,
+    /// The method with `#[summary]`.
+    pub(crate) summary: Option<ImplItemFn>,
     /// Whether the user has taken the name `at`.
     pub(crate) defines_at: bool,
 }
@@ -35,9 +39,9 @@ impl Block {
     ) -> Option<Self> {
         let written = item.clone();
         for member in &mut item.items {
-            if let ImplItem::Fn(function) = member
-                && function.sig.asyncness.is_some()
-            {
+            let ImplItem::Fn(function) = member else { continue };
+            function.attrs.retain(|attribute| !attribute.path().is_ident(SUMMARY));
+            if function.sig.asyncness.is_some() {
                 remove_own_attributes(function);
                 // `async` marks a request, even if that awaits nothing.
                 function.attrs.push(parse_quote!(#[allow(clippy::unused_async, clippy::unused_async_trait_impl)]));
@@ -74,6 +78,7 @@ impl Block {
             methods: Vec::new(),
             constants: Vec::new(),
             hook: None,
+            summary: None,
             defines_at: false,
         })
     }
@@ -93,6 +98,9 @@ impl Block {
     fn add_function(&mut self, function: ImplItemFn) -> syn::Result<()> {
         let name = &function.sig.ident;
         self.defines_at |= name == "at";
+        if !named(&function.attrs, &[SUMMARY]).is_empty() {
+            return self.add_summary(function);
+        }
         if function.sig.asyncness.is_some() {
             return self.add_method(Method::read(&function, &self.actor)?);
         }
@@ -107,6 +115,21 @@ impl Block {
             _ => {}
         }
         Ok(())
+    }
+
+    fn add_summary(&mut self, function: ImplItemFn) -> syn::Result<()> {
+        let signature = &function.sig;
+        let mistake = if self.kind != Kind::Durable {
+            "only a durable actor has a summary"
+        } else if self.summary.is_some() {
+            "an actor type has only one summary"
+        } else if signature.asyncness.is_some() || signature.receiver().is_none() || signature.inputs.len() > 1 {
+            "a summary is a plain method, as in `fn summary(&self) -> impl Serialize`"
+        } else {
+            self.summary = Some(function);
+            return Ok(());
+        };
+        Err(Error::new_spanned(&signature.ident, mistake))
     }
 
     fn add_method(&mut self, method: Method) -> syn::Result<()> {

@@ -132,17 +132,22 @@ fn sender(block: &Block) -> TokenStream {
     quote! {
         /// Sends one of the actor's methods as a message, or sets it as a timer.
         #[derive(::core::fmt::Debug)]
-        pub struct #sender<'a>(#support::Destination<'a, #actor>);
+        pub struct #sender<'a, __To>(__To, ::core::marker::PhantomData<&'a ()>);
 
-        impl<'a> #sender<'a> {
+        impl<'a, __To: #support::Destination<#actor>> #sender<'a, __To> {
             #(#sends)*
         }
 
         impl #library::methods::Receiver for #actor {
-            type Sender<'a> = #sender<'a>;
+            type Sender<'a> = #sender<'a, #support::InCall<'a, #actor>>;
+            type Preparer<'a> = #sender<'a, #support::InTransaction<'a, #actor>>;
 
-            fn sender(#destination: #support::Destination<'_, Self>) -> #sender<'_> {
-                #sender(#destination)
+            fn sender(#destination: #support::InCall<'_, Self>) -> Self::Sender<'_> {
+                #sender(#destination, ::core::marker::PhantomData)
+            }
+
+            fn preparer(#destination: #support::InTransaction<'_, Self>) -> Self::Preparer<'_> {
+                #sender(#destination, ::core::marker::PhantomData)
             }
         }
     }
@@ -154,14 +159,14 @@ fn send(block: &Block, method: &Method) -> TokenStream {
     let Method { name, visibility, returns, .. } = method;
     let library = &block.options.library;
     let support = block.support();
-    let attributes = attributes(method, &format!("Sends `{}::{name}`, if this call is saved.", block.actor_name));
+    let attributes = attributes(method, &format!("Makes `{}::{name}` a message or a timer.", block.actor_name));
     let parameters = parameters(method);
     let request = request(method);
     let bound = returns.refusal.as_ref().map(|refusal| quote!(where #refusal: #support::NoRefusal<'a>));
     let name = variant_name(name);
     quote! {
         #attributes
-        #visibility fn #name(self, #parameters) -> ::core::result::Result<(), #library::durable_actors::SendError>
+        #visibility fn #name(self, #parameters) -> ::core::result::Result<__To::Sent, #library::durable_actors::SendError>
         #bound
         {
             self.0.send(#request)

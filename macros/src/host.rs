@@ -129,9 +129,20 @@ fn durable(block: &Block) -> TokenStream {
             }
         }
     });
+    let summary = block.summary.as_ref().map(|method| {
+        let conditions = named(&method.attrs, &["cfg"]);
+        let name = &method.sig.ident;
+        let state = local("state");
+        quote_spanned! {generated_at(name.span())=>
+            #(#conditions)*
+            const SUMMARY: ::core::option::Option<fn(&Self) -> #library::durable_actors::Summary> =
+                ::core::option::Option::Some(|#state| #library::durable_actors::Summary::of(&<#actor>::#name(#state)));
+        }
+    });
     quote! {
         impl #library::Durable for #actor {
             #common
+            #summary
             type Reply = __Reply;
 
             #[allow(unreachable_code)]

@@ -49,7 +49,8 @@ pub fn actor(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// | `crate = path` | the path of this library, if your crate gets it through another one |
 ///
 /// It adds `Account::at(&client, &id)`, which returns the handle. It passes the block's constants and `fn migrate` on to
-/// `Durable`. `#[stored_as = "name"]` keeps the former name of a method or an argument.
+/// `Durable`. `#[stored_as = "name"]` keeps the former name of a method or an argument. `#[summary]` marks the method whose
+/// result SQL queries see, such as `fn summary(&self) -> impl Serialize`.
 #[proc_macro_attribute]
 pub fn durable(arguments: TokenStream, item: TokenStream) -> TokenStream {
     expand(Kind::Durable, arguments.into(), item.into()).into()

@@ -82,9 +82,9 @@ pub struct ActorMessage {
     pub message: String,
     /// The id of its receiver.
     pub to: String,
-    /// The type of its sender, or `null` for a timer.
+    /// The type of its sender, or `null` for a timer or a message from the application's transaction.
     pub from_type: Option<String>,
-    /// The id of its sender, or `null` for a timer.
+    /// The id of its sender, or `null` for a timer or a message from the application's transaction.
     pub from_id: Option<String>,
     /// Its name, if it is a timer.
     pub timer: Option<String>,
@@ -160,6 +160,7 @@ impl From<PendingMessage> for ActorMessage {
         let (from_type, from_id, timer) = match message.from {
             MessageSource::Actor { actor, id } => (Some(actor), Some(id.to_string()), None),
             MessageSource::Timer(name) => (None, None, Some(name)),
+            MessageSource::Transaction => (None, None, None),
         };
         Self {
             message: message.id.to_string(),

@@ -166,7 +166,7 @@ fn messages_text(messages: &[ActorMessage]) -> String {
         let from = match (&message.timer, &message.from_type, &message.from_id) {
             (Some(name), ..) => format!("timer {name}"),
             (None, Some(actor), Some(id)) => format!("{actor} {id}"),
-            _ => "-".to_owned(),
+            _ => "a transaction".to_owned(),
         };
         let due = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(message.due_ms));
         let cells = [

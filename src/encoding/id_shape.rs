@@ -11,7 +11,7 @@ use super::walk::{self, Observer, Part, Scalar, Shape, Slot, Walkable, short_nam
 
 type Name = Cow<'static, str>;
 
-/// A part of an id. It travels between nodes.
+/// A part of an id. It travels between nodes, and is stored in the messages of transactions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum IdShape {
     /// It has no fields, or they may differ between ids.

@@ -35,6 +35,9 @@ pub(super) async fn check(states: &dyn Store) -> Checked {
     suite.queues().await?;
     suite.conflicts().await?;
     suite.timers().await?;
+    if store.has_dates() {
+        suite.dates().await?;
+    }
     suite.outcomes().await?;
     suite.backlog().await?;
     if store.now_ms().await?.is_some() {
@@ -144,6 +147,21 @@ impl Suite<'_> {
             self.save(&StateId { actor: ACTOR, id: queue.id }, &consuming(&consumed)).await?;
         }
         Ok(())
+    }
+
+    async fn dates(&self) -> Checked {
+        const YEAR_9000_MS: u64 = 221_845_392_000_000;
+        let id = self.id("dates");
+        let queue = id.queue("timer:t".to_owned());
+        for (at_ms, is_due) in [(YEAR_9000_MS, false), (1, true)] {
+            let mut change = Change::default();
+            change.replace_timer(queue.name.clone(), Some(NewMessage { at_ms: Some(at_ms), ..message(&queue, None) }));
+            self.save(&id, &change).await?;
+            let rows = self.store.pending(&queue, 0, 1).await?;
+            require(rows.first().is_some_and(|(_, row)| row.due_ms == at_ms), "a timer must keep its time")?;
+            require(self.head(&queue).await?.len() == usize::from(is_due), "a timer must be due from its time on")?;
+        }
+        self.save(&id, &consuming(&self.head(&queue).await?)).await.map(drop)
     }
 
     async fn backlog(&self) -> Checked {
@@ -311,7 +329,7 @@ fn body() -> Bytes {
 }
 
 fn message(queue: &QueueId, delay_ms: Option<u64>) -> NewMessage {
-    NewMessage { queue: queue.clone(), id: new_id(), delay_ms, body: body() }
+    NewMessage { queue: queue.clone(), id: new_id(), delay_ms, at_ms: None, body: body() }
 }
 
 fn sending(messages: &[NewMessage]) -> Change {

@@ -1,4 +1,4 @@
-//! Support for tests: a [`Cluster`] in one process, and a conformance suite for your own [`Provider`].
+//! Support for tests: a [`Cluster`] in one process, a [`DurableTest`] with its own clock, and a conformance suite for your own [`Provider`].
 //!
 //! ```
 //! use datad_gossip::{key::Key, providers::Memory, testing::provider_suite};
@@ -24,6 +24,7 @@
 mod checks;
 mod cluster;
 mod crash;
+mod durable;
 mod message_store;
 mod opened;
 pub(crate) mod peers;
@@ -40,6 +41,7 @@ use http::Request;
 pub use self::store::store_suite;
 pub use self::{
     cluster::Cluster,
+    durable::{DeliveryFailure, DurableTest},
     rules::{BrokenRule, Rule},
     suite::ProviderSuite,
 };

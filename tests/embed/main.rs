@@ -34,6 +34,9 @@ mod shop;
 #[allow(dead_code, reason = "its own main is not called")]
 #[path = "../../examples/sqlite.rs"]
 mod sqlite_example;
+#[allow(dead_code, reason = "only its tests run here")]
+#[path = "../../examples/billing/subscription.rs"]
+mod subscription;
 
 mod alone;
 mod build_cache;
@@ -51,6 +54,7 @@ mod durable_hosts;
 mod durable_ids;
 mod durable_inner_calls;
 mod durable_messages;
+mod durable_time;
 mod durable_watch;
 mod handoff;
 mod hosts;

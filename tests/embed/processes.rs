@@ -15,6 +15,8 @@ mod crashes;
 #[path = "../fixtures/released/message_node.rs"]
 mod message_node;
 #[cfg(all(feature = "postgres", feature = "sqlite"))]
+mod signups;
+#[cfg(all(feature = "postgres", feature = "sqlite"))]
 mod tickets;
 
 use std::{path::PathBuf, process::Stdio, sync::Arc, time::Duration};

@@ -52,6 +52,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 
 mod alerts;
+#[cfg(feature = "sqlite")]
+mod billing;
 mod blocks;
 mod chat;
 mod credentials;

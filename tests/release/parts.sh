@@ -11,7 +11,7 @@ sweeps() { # sweeps SEEDS SEEDS_OF_EACH_KIND
   sweep() { "$simulator" sweep "$@" || status=1; }
   sweep --seeds "${LONG_SEEDS:-$1}" --minutes 1 --check-determinism-every 50
   sweep --seeds 1..17 --minutes 2
-  for kind in --etcd --git --files --zones --actors --power --app={backlog,cache,carts,durable,messages,packages,pods,watch}; do
+  for kind in --etcd --git --files --zones --actors --power --app={backlog,cache,carts,durable,messages,packages,pods,signups,watch}; do
     sweep --seeds "$2" "$kind"
   done
   for app in cache carts durable messages; do

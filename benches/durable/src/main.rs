@@ -7,12 +7,16 @@
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- memory   # the same for an actor in memory
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- watch    # how soon watchers see a write
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- river    # messages from transactions, against River's jobs
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- summary  # saves with a summary, and without
 //! ```
 
 mod bank;
 #[allow(dead_code, reason = "the tests use more of it")]
 #[path = "../../../tests/embed/postgres.rs"]
 mod postgres;
+mod river;
+mod summaries;
 mod watch;
 
 use std::{
@@ -103,8 +107,12 @@ async fn main() -> anyhow::Result<()> {
         Some("idle") => measure_idle_actors().await,
         Some("memory") => measure_actors_in_memory().await,
         Some("watch") => watch::measure(&Postgres::start().url()).await,
+        Some("river") => river::compare().await,
+        Some("summary") => summaries::compare().await,
         Some("serve") => bank::serve().await,
-        _ => anyhow::bail!("it takes one of `rate`, `first`, `idle`, `memory`, `watch` and `serve`"),
+        _ => {
+            anyhow::bail!("it takes one of `rate`, `first`, `idle`, `memory`, `watch`, `river`, `summary` and `serve`")
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod durable;
 mod messages;
 mod packages;
 mod pods;
+mod signups;
 mod watch;
 
 use crate::{
@@ -22,6 +23,7 @@ pub(crate) fn builtin(app: BuiltinApp, script: &Script) -> Application {
         BuiltinApp::Durable => durable::application(script),
         BuiltinApp::Messages => messages::application(script),
         BuiltinApp::Backlog => return backlog::application(script),
+        BuiltinApp::Signups => return signups::application(),
         BuiltinApp::Watch => return watch::application(),
         BuiltinApp::Packages => return packages::application(script),
         BuiltinApp::Pods => return pods::application(script),

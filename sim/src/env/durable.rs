@@ -1,11 +1,14 @@
 //! The database as the store of durable actors.
 
+use std::time::{Duration, SystemTime};
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use datad_gossip::{
+    Durable,
     durable_actors::{
         self, Attempt, Change, Committed, DueQueue, MessageId, MessageStore, MessageSupport, QueueHead, QueueId,
-        SaveError, StateChange, StateId, Stored, StoredMessage,
+        SaveError, StateChange, StateId, Stored, StoredMessage, SummaryStore,
     },
     provider::BoxError,
 };
@@ -38,6 +41,10 @@ impl durable_actors::Store for Store {
     }
 
     fn messages(&self) -> Option<&dyn MessageStore> {
+        Some(self)
+    }
+
+    fn summaries(&self) -> Option<&dyn SummaryStore> {
         Some(self)
     }
 }
@@ -111,6 +118,10 @@ impl MessageStore for Store {
         Ok(ids.filter(|id| *id > after.id).take(limit).collect())
     }
 
+    fn has_dates(&self) -> bool {
+        true
+    }
+
     async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
         Ok(self.connection.poll(|| Some(self.connection.unix_ms())).await?)
     }
@@ -141,6 +152,17 @@ impl MessageStore for Store {
 }
 
 impl Store {
+    /// Returns the time of the database's clock.
+    pub(crate) fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.connection.unix_ms())
+    }
+
+    /// Returns whether a message or a timer waits for this actor.
+    pub(crate) fn has_pending<D: Durable>(&self, id: &D::Id) -> bool {
+        let StateId { actor, id } = state_id::<D>(id);
+        lock(&self.messages).all().any(|(queue, _)| queue.actor == actor && queue.id == id)
+    }
+
     /// Describes a message or a timer that should take effect, preferably one that has failed.
     pub(super) fn describe_due(&self) -> Option<String> {
         let tables = lock(&self.messages);
@@ -151,7 +173,7 @@ impl Store {
         Some(format!("a message from {name} to {actor} {id}{}", error.unwrap_or_default()))
     }
 
-    fn apply(
+    pub(super) fn apply(
         &self,
         transaction: &mut Transaction,
         id: &StateId,
@@ -178,11 +200,15 @@ impl Store {
     }
 }
 
-fn row_name(id: &StateId) -> String {
+pub(super) fn state_id<D: Durable>(id: &D::Id) -> StateId {
+    StateId { actor: D::NAME, id: serde_json::to_string(id).expect("an id can be serialized") }
+}
+
+pub(super) fn row_name(id: &StateId) -> String {
     format!("durable/{}/{}", id.actor, id.id)
 }
 
-fn classify(error: StoreError) -> SaveError {
+pub(super) fn classify(error: StoreError) -> SaveError {
     match error {
         StoreError::Conflict => SaveError::Conflict,
         StoreError::Refused => SaveError::NotApplied(error.into()),

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `handle` | `Env`, one process's view of the run |
 //! | `surroundings` | what outlives the processes |
-//! | `store`, `transaction`, `durable` | the database, also for durable actors |
+//! | `store`, `transaction`, `durable`, `summaries` | the database, also for durable actors |
 //! | `service` | the application's own outside services |
 //! | `connection` | the faults on the way to both |
 //! | `triggers` | faults that wait for an event |
@@ -20,6 +20,7 @@ pub(crate) mod logs;
 mod program;
 mod service;
 mod store;
+mod summaries;
 mod surroundings;
 mod transaction;
 mod triggers;

@@ -2,11 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
-use datad_gossip::durable_actors::MessageTables;
+use datad_gossip::durable_actors::{MessageTables, QueueId};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -25,6 +28,8 @@ use super::{
 pub struct Store {
     pub(super) rows: Arc<Mutex<Rows>>,
     pub(super) messages: Arc<Mutex<MessageTables>>,
+    /// How many messages the transactions have sent.
+    pub(super) sent: Arc<AtomicU64>,
     pub(super) connection: Connection,
 }
 
@@ -148,13 +153,24 @@ impl Store {
         body: impl FnOnce(&mut Transaction) -> Result<T, E> + Send + 'static,
     ) -> Result<Result<T, E>, StoreError> {
         let mut transaction = Transaction::begin(&self.rows);
-        let connection = self.connection.clone();
+        let store = self.clone();
         let operation = move || {
+            transaction.sent_before = store.sent.load(Relaxed);
             let result = body(&mut transaction);
-            let written = if result.is_ok() { transaction.commit(&connection) } else { None };
+            store.sent.fetch_add(transaction.sent.len() as u64, Relaxed);
+            let written = if result.is_ok() { store.commit_transaction(transaction) } else { None };
             (result, written)
         };
         self.connection.write(subject, operation).await
+    }
+
+    fn commit_transaction(&self, transaction: Transaction) -> Option<Subject> {
+        for message in &transaction.sent {
+            let QueueId { actor, id, .. } = &message.queue;
+            self.connection.note(&format!("message {} from a transaction waits for {actor} {id}", message.id));
+            self.messages.lock().unwrap_or_else(PoisonError::into_inner).append(message, self.connection.unix_ms());
+        }
+        transaction.commit(&self.connection)
     }
 }
 

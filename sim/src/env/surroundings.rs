@@ -35,6 +35,7 @@ pub(crate) struct Surroundings {
     pub(crate) cancelled_workloads: AtomicU64,
     pub(super) rows: Arc<Mutex<Rows>>,
     messages: Arc<Mutex<MessageTables>>,
+    sent: Arc<AtomicU64>,
     pub(super) clock: Clock,
     pub(super) trace: Trace,
     pub(super) rng: Mutex<StdRng>,
@@ -58,6 +59,7 @@ impl Surroundings {
             cancelled_workloads: AtomicU64::new(0),
             rows: Arc::default(),
             messages: Arc::default(),
+            sent: Arc::default(),
             clock,
             trace,
             rng: rng.into(),
@@ -72,7 +74,12 @@ impl Surroundings {
     }
 
     pub(crate) fn store(&self) -> Store {
-        Store { rows: self.rows.clone(), messages: self.messages.clone(), connection: self.connection.clone() }
+        Store {
+            rows: self.rows.clone(),
+            messages: self.messages.clone(),
+            sent: self.sent.clone(),
+            connection: self.connection.clone(),
+        }
     }
 
     pub(crate) fn observe(&self, present: Vec<Disturbance>, healthy_from: BTreeMap<usize, Duration>) {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use datad_gossip::durable_actors::{NewMessage, PreparedMessage, SentMessage};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -34,11 +35,14 @@ pub struct Row<T> {
 pub struct Transaction {
     committed: Arc<Mutex<Rows>>,
     written: Rows,
+    pub(super) sent: Vec<NewMessage>,
+    /// The messages that earlier transactions have sent, from which the ids of its own follow.
+    pub(super) sent_before: u64,
 }
 
 impl Transaction {
     pub(super) fn begin(committed: &Arc<Mutex<Rows>>) -> Self {
-        Self { committed: committed.clone(), written: Rows::new() }
+        Self { committed: committed.clone(), written: Rows::new(), sent: Vec::new(), sent_before: 0 }
     }
 
     /// Returns the value of `key`.
@@ -76,6 +80,16 @@ impl Transaction {
     /// Deletes a value, and returns the row's new version.
     pub fn delete(&mut self, key: &str) -> u64 {
         self.write(key, None)
+    }
+
+    /// Sends a message to a durable actor, if this transaction commits.
+    pub fn send(&mut self, message: &PreparedMessage) -> SentMessage {
+        // An odd factor gives each number another id, whose bits look as random as those of a real one.
+        let number = u128::from(self.sent_before) + self.sent.len() as u128 + 1;
+        let id = format!("{:032x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835));
+        let (row, sent) = message.to_row(id.parse().expect("it has 32 digits"));
+        self.sent.push(row);
+        sent
     }
 
     /// Checks that a row still has the `version` that was read before the transaction.

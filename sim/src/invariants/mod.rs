@@ -138,4 +138,6 @@ pub const PROPERTIES: &[(u8, &str)] = &[
     (60, "crashing handlers: their retries back off, so that the machines stay up"),
     (61, "watched states: each is a saved one, none is repeated or older than the last, and the first is current"),
     (62, "watched states: the newest follows in time, or the stream says that it does not"),
+    (63, "messages from transactions: each takes effect once if its transaction commits, and not before it is due"),
+    (64, "summaries: each is that of its saved state"),
 ];

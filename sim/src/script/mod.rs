@@ -143,6 +143,8 @@ pub enum BuiltinApp {
     Backlog,
     /// Streams of the states of durable actors.
     Watch,
+    /// Messages from transactions, to durable actors with summaries.
+    Signups,
 }
 
 impl BuiltinApp {

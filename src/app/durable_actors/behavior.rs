@@ -1,6 +1,12 @@
 //! What a host needs of a durable type. An application compiles this for each of its types, but not the host.
 
-use std::{any::type_name, cmp::Ordering, marker::PhantomData, time::Duration};
+use std::{
+    any::type_name,
+    cmp::Ordering,
+    marker::PhantomData,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -8,11 +14,12 @@ use futures::future::BoxFuture;
 
 use super::{
     definition::{Context, Durable, ReplyLine, Response, protocol},
-    outbox::DELAY_MAX,
+    due::DELAY_MAX,
     record::{OldState, Snapshot, decode_message},
 };
 use crate::{
     app::key_actors::{Order, Outcome, Payload, Protocol, decode_order},
+    core::app::summary::Summary,
     encoding::{digest::is_equivalent, json, message, round_trip::Original, size},
     provider::success_line,
 };
@@ -31,6 +38,8 @@ pub(super) struct Settings {
     pub(super) handler_timeout: Option<Duration>,
     pub(super) concurrent_handlers_max: Option<usize>,
     pub(super) key_retention: Duration,
+    pub(super) former_id_fields: &'static [&'static str],
+    pub(super) has_summary: bool,
     /// Whether it replies with a `Result`, and does not say what an `Err` does.
     pub(super) lacks_on_err: bool,
 }
@@ -49,6 +58,8 @@ pub(super) trait Behavior: Send + Sync {
     /// See [`Snapshot::update`].
     fn update(&self, snapshot: &mut Snapshot, state: &Payload) -> Result<Option<Bytes>, String>;
     fn decoded_bytes(&self, state: &Payload) -> usize;
+    /// Returns `None` if the type has no summary.
+    fn summary(&self, state: &Payload) -> Option<Summary>;
     /// Returns the request of a stored message.
     fn decode_message(&self, body: &[u8]) -> Result<Payload, String>;
     fn encode_request(&self, request: &Payload) -> Result<Bytes, String>;
@@ -79,6 +90,8 @@ impl Settings {
             handler_timeout: D::HANDLER_TIMEOUT,
             concurrent_handlers_max: D::CONCURRENT_HANDLERS_MAX,
             key_retention: D::KEY_RETENTION.min(DELAY_MAX),
+            former_id_fields: D::FORMER_ID_FIELDS,
+            has_summary: D::SUMMARY.is_some(),
             lacks_on_err: D::ON_ERR.undoes.is_none() && is_result(type_name::<D::Reply>()),
         }
     }
@@ -136,6 +149,12 @@ impl<D: Durable> Behavior for Typed<D> {
 
     fn decoded_bytes(&self, state: &Payload) -> usize {
         size::decoded_bytes(state.downcast_ref::<D>())
+    }
+
+    fn summary(&self, state: &Payload) -> Option<Summary> {
+        let summarize = D::SUMMARY?;
+        let summary = catch_unwind(AssertUnwindSafe(|| summarize(state.downcast_ref())));
+        Some(summary.unwrap_or_else(|_| Summary(Err("its function has panicked".to_owned()))))
     }
 
     fn decode_message(&self, body: &[u8]) -> Result<Payload, String> {

@@ -15,15 +15,16 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
+    due::Due,
     id_check::Address,
     message_run::MessageRun,
-    outbox::{Outbox, SendError},
+    outbox::{IfPending, Outbox, SendError},
     record::{OldState, encode_message},
 };
 use crate::{
     app::key_actors::{ActorContext, IdType, Protocol},
     client::{Client, HandlerRun},
-    core::app::change::MessageId,
+    core::app::{change::MessageId, summary::Summary},
     encoding::plain::Plain,
 };
 
@@ -58,6 +59,9 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The fields that the ids had before an intended change, as the error of a call shows them, such as `"{tenant,number}"`. Their
     /// actors stay in the store, and those with the new fields start empty.
     const FORMER_ID_FIELDS: &'static [&'static str] = &[];
+    /// Returns what SQL queries see of a state in the view `datad_summaries`, as in `Some(|state| Summary::of(&state.status))`.
+    /// It is called for each change. In a [`durable`](crate::durable) block, put `#[summary]` on a method instead.
+    const SUMMARY: Option<fn(&Self) -> Summary> = None;
     /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](crate::key::Key::escape).
     type Id: IdType + ?Sized;
     /// At most 256 KiB when encoded.
@@ -228,9 +232,52 @@ impl Context {
     /// # Errors
     /// See [`SendError`]. A name has 1 to 512 bytes, and a delay at most 100 years.
     pub fn set_timer<D: Durable>(&self, name: &str, delay: Duration, request: D::Request) -> Result<(), SendError> {
+        self.schedule::<D>(name, delay.into(), IfPending::Replace, request)
+    }
+
+    /// Like [`Context::set_timer`], at a `time` by the store's clock. A past time is due at once.
+    ///
+    /// # Errors
+    /// See [`SendError`].
+    pub fn set_timer_at<D: Durable>(&self, name: &str, time: SystemTime, request: D::Request) -> Result<(), SendError> {
+        self.schedule::<D>(name, time.into(), IfPending::Replace, request)
+    }
+
+    /// Like [`Context::set_timer`] or [`Context::set_timer_at`], but a pending timer of this name stays as it is. The timer that is being
+    /// handled is not pending, while one that waits for its retry is.
+    ///
+    /// # Errors
+    /// See [`SendError`].
+    pub fn set_timer_unless_pending<D: Durable>(
+        &self,
+        name: &str,
+        due: impl Into<Due>,
+        request: D::Request,
+    ) -> Result<(), SendError> {
+        self.schedule::<D>(name, due.into(), IfPending::Keep, request)
+    }
+
+    fn schedule<D: Durable>(
+        &self,
+        name: &str,
+        due: Due,
+        if_pending: IfPending,
+        request: D::Request,
+    ) -> Result<(), SendError> {
         let body = encode_message(D::VERSION, &request).map_err(unencodable)?;
-        let set = self.outbox().set_timer(D::NAME, name, delay, body);
+        let set = self.outbox().set_timer(D::NAME, name, due, if_pending, body);
         set.inspect_err(|error| error.note_in(&self.run))
+    }
+
+    /// Asks the store for the time, in whole milliseconds. Timers follow that clock, so a timer's handler never sees a time before its own.
+    ///
+    /// # Errors
+    /// The store has failed, or has no clock. The error is [temporary](Context::temporary).
+    pub async fn now(&self) -> Result<SystemTime, DurableError> {
+        let sender = self.outbox().sender.clone();
+        let now =
+            sender.now().await.map_err(|error| DurableError::NotApplied(format!("cannot read the time: {error}")));
+        now.inspect_err(|error| self.run.note_temporary(error))
     }
 
     /// Cancels the timer of this name, if there is one and this call is saved. The call fails if the store has no timers.
@@ -343,6 +390,6 @@ pub(super) fn protocol<D: Durable>() -> &'static Protocol {
     }
 }
 
-fn unencodable(error: String) -> SendError {
+pub(super) fn unencodable(error: String) -> SendError {
     SendError::Invalid(format!("the message cannot be encoded: {error}"))
 }

@@ -21,9 +21,11 @@ use super::{
     definition::{DurableError, Response},
     handler_permit::HandlerPermit,
     host::{Host, InUse},
+    id_check::IdCheck,
     instance::{Reading, Turn},
     message_run::MessageRun,
     quota::Permit,
+    record::id_shape_of,
     state::{Cause, Job},
 };
 use crate::{
@@ -284,6 +286,9 @@ impl<'a> Courier<'a> {
         if !permit.try_hold(self.lane) {
             return Err(End::NeedsPermit);
         }
+        if QueueId::is_of_transaction(&self.queue.name) {
+            self.check_id(row).await.map_err(|reason| self.refuse(row, Refusal::NotApplied(reason)))?;
+        }
         if needs_record {
             self.record(row).await?;
         }
@@ -299,6 +304,15 @@ impl<'a> Courier<'a> {
             self.host.start_deliveries();
         }
         Ok(handled)
+    }
+
+    /// Compares the id of a message from a transaction with the stored ids.
+    async fn check_id(&self, row: &StoredMessage) -> Result<(), String> {
+        let Some(shape) = id_shape_of(&row.body)? else { return Ok(()) };
+        let settings = &self.host.settings;
+        let check = IdCheck::new(shape, settings.former_id_fields);
+        let checked = Box::pin(self.host.sender.check_id(settings.protocol, &self.instance.key, check)).await;
+        checked.map_err(|error| error.to_string())
     }
 
     async fn await_turn(&self, row: &StoredMessage) -> Result<Turn, End> {

@@ -19,6 +19,7 @@ use super::{
     outbox::Sender,
     quota::Quotas,
     store::{StateId, Store},
+    summaries::Summaries,
     watch::table::WatchTable,
     withdrawals::Withdrawals,
 };
@@ -128,7 +129,8 @@ impl Host {
             store_time: None,
             rivalry: Rivalry::default(),
         };
-        let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store, &home.stores));
+        let summaries = settings.has_summary.then(Summaries::default);
+        let monitor = Arc::new(Monitor::new(home.shared.clone(), name, store, summaries, &home.stores));
         let meter = Meter::new(home.shared.clone());
         Self {
             sender: Arc::new(Sender::new(Client::new(home.shared.clone()), settings.protocol, monitor.clone())),

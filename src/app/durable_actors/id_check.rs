@@ -1,6 +1,7 @@
 //! Refuses an id whose fields differ from those of the stored ids, because its actor would start empty.
 //!
 //! A node asks once for each type and [shape](IdShape): a host before a call or a watch, and its own store before a message.
+//! A transaction has no node to ask, so the host checks its message before the handler runs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -102,7 +103,11 @@ impl IdCheck {
         if allowed(client).get(actor).is_some_and(|shapes| shapes.contains(&shape)) {
             return None;
         }
-        Some(Self { shape, former_fields: former_fields.iter().map(|fields| (*fields).to_owned()).collect() })
+        Some(Self::new(shape, former_fields))
+    }
+
+    pub(super) fn new(shape: IdShape, former_fields: &[&str]) -> Self {
+        Self { shape, former_fields: former_fields.iter().map(|fields| (*fields).to_owned()).collect() }
     }
 
     pub(super) fn has_passed(&self, client: &Client, protocol: &Protocol) -> bool {

@@ -1,9 +1,6 @@
 //! Lists the stored actors of a type and their pending messages, from any node.
 
-use std::{
-    fmt,
-    time::{Duration, SystemTime},
-};
+use std::{fmt, time::SystemTime};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -12,8 +9,10 @@ use tokio::time::Instant;
 
 use super::{
     definition::Durable,
+    due::time_of,
     queries::{Cursor, DISCARD_ROWS_MAX, Discard, DiscardMany, ListIds, ListPending, Page, ReadState, StateRow},
     record::{OldState, decode_message},
+    summarize::{RefreshSummaries, RefreshedSummaries},
 };
 use crate::{
     app::common::{
@@ -79,6 +78,8 @@ pub enum MessageSource {
     },
     /// It is the receiver's timer of this name.
     Timer(String),
+    /// The application has sent it [in a transaction](super::PreparedMessage).
+    Transaction,
 }
 
 /// No host has answered a request of [`DurableActors`], its store has failed or lacks the tables, or the request is
@@ -129,6 +130,22 @@ impl DurableActors {
     pub async fn discard(&self, message: &PendingMessage) -> Result<bool, InspectError> {
         let key = Key::escape(&message.to.0).map_err(|error| self.error(error))?;
         self.discard_at(key, message.id).await
+    }
+
+    /// Writes the [summary](Durable::SUMMARY) of each stored actor again, beside the running calls. It changes no state and no version.
+    /// If this node hosts the type, it uses its own code. Call it once all hosts have that code, or their saves undo a part of it.
+    ///
+    /// # Errors
+    /// See [`InspectError`]. Some summaries may have been written.
+    pub async fn refresh_summaries(&self) -> Result<RefreshedSummaries, InspectError> {
+        let mut total = RefreshedSummaries::default();
+        let mut after = Some(Cursor::default());
+        while let Some(cursor) = after {
+            let (page, next) = self.call(any_key(), RefreshSummaries(cursor)).await?;
+            total += page;
+            after = next;
+        }
+        Ok(total)
     }
 
     pub(crate) fn named(client: Client, name: String) -> Self {
@@ -194,7 +211,10 @@ impl DurableActors {
             let mut retry = Retry::default();
             loop {
                 let group = Group::new(self.client.view(), &service);
-                let failure = match group.hosts(&key).next() {
+                let own = (C::METHOD == RefreshSummaries::METHOD)
+                    .then(|| group.hosts(&key).find(|node| *node == group.view.me()))
+                    .flatten();
+                let failure = match own.or_else(|| group.hosts(&key).next()) {
                     Some(node) => {
                         let to = Address { node, service: &service.name, version: service.version };
                         match calls::send(shared, to, &key, &call, limit, WhenFull::Wait).await {
@@ -262,13 +282,12 @@ impl PendingMessage {
     }
 
     fn new(place: Cursor, row: StoredMessage) -> Self {
-        let time = |unix_ms| SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms);
         Self {
             id: row.id,
             to: ActorId(place.id),
             from: MessageSource::of(&place.queue),
-            created: time(row.created_ms),
-            due: time(row.due_ms.max(row.created_ms)),
+            created: time_of(row.created_ms),
+            due: time_of(row.due_ms.max(row.created_ms)),
             failures: row.failures,
             error: row.error,
             body: row.body,
@@ -281,6 +300,9 @@ impl MessageSource {
         if let Some(name) = queue.strip_prefix(QueueId::TIMER_PREFIX) {
             return Self::Timer(name.to_owned());
         }
+        if QueueId::is_of_transaction(queue) {
+            return Self::Transaction;
+        }
         let (actor, id) = queue.split_once('/').unwrap_or((queue, ""));
         Self::Actor { actor: actor.to_owned(), id: ActorId(id.to_owned()) }
     }
@@ -291,6 +313,7 @@ impl fmt::Display for MessageSource {
         match self {
             Self::Actor { actor, id } => write!(f, "{actor} {id}"),
             Self::Timer(name) => write!(f, "timer {name:?}"),
+            Self::Transaction => f.write_str("a transaction"),
         }
     }
 }

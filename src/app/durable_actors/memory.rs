@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
 use crate::{
@@ -21,7 +21,8 @@ use crate::{
     world::{Machine, World},
 };
 
-/// A [`Store`] in the memory of this process, for tests. Clones share their states. Its clock is tokio's.
+/// A [`Store`] in the memory of this process, for tests. Clones share their states. Its clock is tokio's, except in a
+/// [`DurableTest`](crate::testing::DurableTest).
 #[derive(Debug, Clone)]
 pub struct MemoryStore {
     tables: Arc<Mutex<Tables>>,
@@ -29,6 +30,9 @@ pub struct MemoryStore {
     identity: u64,
     created: Instant,
     created_ms: u64,
+    /// Set if only a test moves the clock.
+    manual_ms: watch::Sender<Option<u64>>,
+    changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +49,8 @@ impl Default for MemoryStore {
             identity: RandomState::new().hash_one(()),
             created: Instant::now(),
             created_ms: Machine::default().unix_ms(),
+            manual_ms: watch::Sender::default(),
+            changes: watch::Sender::default(),
         }
     }
 }
@@ -54,8 +60,22 @@ impl MemoryStore {
         self.tables.lock().expect("no panic under this lock")
     }
 
-    fn clock_ms(&self) -> u64 {
-        self.created_ms + self.created.elapsed().as_millis() as u64
+    pub(crate) fn clock_ms(&self) -> u64 {
+        self.manual_ms.borrow().unwrap_or_else(|| self.created_ms + self.created.elapsed().as_millis() as u64)
+    }
+
+    /// Stops the clock at this time.
+    pub(crate) fn set_clock_ms(&self, unix_ms: u64) {
+        self.manual_ms.send_replace(Some(unix_ms));
+    }
+
+    pub(crate) fn with_messages<T>(&self, access: impl FnOnce(&mut MessageTables) -> T) -> T {
+        access(&mut self.tables().messages)
+    }
+
+    /// Returns a receiver that sees each save, and each failure of a message.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 }
 
@@ -105,6 +125,7 @@ impl MessageStore for MemoryStore {
             StateChange::Save(state) => stored.state = Some(state.clone()),
             StateChange::Delete => stored.state = None,
         }
+        self.changes.send_replace(());
         Ok(Committed { version: stored.version, lengths })
     }
 
@@ -123,6 +144,7 @@ impl MessageStore for MemoryStore {
 
     async fn postpone(&self, message: MessageId, delay_ms: u64, error: &str) -> Result<(), BoxError> {
         self.tables().messages.postpone(message, self.clock_ms() + delay_ms, error);
+        self.changes.send_replace(());
         Ok(())
     }
 
@@ -151,6 +173,10 @@ impl MessageStore for MemoryStore {
         let tables = self.tables();
         let rows = tables.states.range((Excluded(after), Unbounded)).take_while(|(id, _)| id.actor == after.actor);
         Ok(rows.filter(|(_, stored)| stored.state.is_some()).take(limit).map(|(id, _)| id.id.clone()).collect())
+    }
+
+    fn has_dates(&self) -> bool {
+        true
     }
 
     async fn now_ms(&self) -> Result<Option<u64>, BoxError> {

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use super::due::time_of;
 use crate::core::app::{change::MessageId, message_tables::StoredMessage};
 
 /// What the handler of a message or a timer shares with its delivery.
@@ -17,8 +18,7 @@ pub(super) struct MessageRun {
 
 impl MessageRun {
     pub(super) fn of(row: &StoredMessage) -> Self {
-        let created = SystemTime::UNIX_EPOCH + Duration::from_millis(row.created_ms);
-        Self { id: row.id, failures: row.failures, created, retry_delay: Mutex::default() }
+        Self { id: row.id, failures: row.failures, created: time_of(row.created_ms), retry_delay: Mutex::default() }
     }
 
     /// Returns the delay that the handler has named.

@@ -5,12 +5,14 @@
 
 // | file | concern |
 // | --- | --- |
-// | `definition`, `message_run`, `handle`, `store`, `record` | the public API, and the stored form of a state |
+// | `definition`, `due`, `message_run`, `handle`, `store`, `record` | the public API, and the stored form of a state |
 // | `behavior` | hides the actor's types from the host |
 // | `registration`, `host` | registers a type, and keeps the table of its actors |
 // | `instance`, `state` | one actor in memory |
 // | `admit`, `withdrawals`, `run`, `reply` | a call: its wait, the end of that, its handler and save, and its reply |
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
+// | `prepared` | a message in the application's transaction |
+// | `summaries`, `summarize` | whether the store takes summaries; counting and refreshing them |
 // | `quota`, `handler_permit`, `attempts` | the limits that deliveries share, and the records that count their crashes |
 // | `id_check` | refuses an id whose fields have changed |
 // | `listing`, `queries` | lists actors and messages: at the caller, and at a host |
@@ -26,6 +28,7 @@ mod attempts;
 mod behavior;
 mod definition;
 mod deliver;
+mod due;
 mod handle;
 mod handler_permit;
 mod host;
@@ -41,6 +44,7 @@ mod outbox;
 mod poll;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod prepared;
 mod queries;
 mod quota;
 mod record;
@@ -52,6 +56,8 @@ mod run;
 mod sqlite;
 mod state;
 mod store;
+mod summaries;
+mod summarize;
 mod wake;
 mod watch;
 mod withdrawals;
@@ -65,17 +71,26 @@ pub use self::postgres::PostgresStore;
 pub use self::sqlite::SqliteStore;
 pub use self::{
     definition::{Context, Durable, DurableError, OnErr},
+    due::Due,
     handle::DurableHandle,
     listing::{ActorId, DurableActors, InspectError, MessageSource, PendingMessage},
     memory::MemoryStore,
     outbox::SendError,
+    prepared::{MessageStatement, PreparedMessage, SentMessage},
     queries::{Cursor, Page},
     record::OldState,
-    store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
+    store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored, SummarySetup, SummaryStore},
+    summarize::RefreshedSummaries,
     watch::{Watch, WatchError},
 };
-pub(crate) use self::{handle::Repetition, registration::DurableType};
+pub(crate) use self::{
+    due::{time_of, unix_ms},
+    handle::Repetition,
+    outbox::random_id,
+    registration::DurableType,
+};
 pub use crate::core::app::{
     change::{Change, InvalidMessageId, MessageId, NewMessage, NewOutcome, QueueId, StateChange},
     message_tables::{Attempt, DueQueue, MessageTables, QueueHead, StoredMessage},
+    summary::Summary,
 };

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use siphasher::sip::SipHasher13;
 use tokio::{
     sync::Notify,
@@ -18,7 +19,10 @@ use tokio::{
 };
 use tracing::{Instrument, info, warn};
 
-use super::store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored};
+use super::{
+    store::{Committed, MessageStore, MessageSupport, SaveError, StateId, Store, Stored},
+    summaries::Summaries,
+};
 use crate::{
     app::common::{StoreSettings, isolated},
     core::{
@@ -51,6 +55,8 @@ pub(super) struct Monitor {
     shared: Arc<Shared>,
     actor: &'static str,
     store: Arc<dyn Store>,
+    /// Set if the type has summaries.
+    pub(super) summaries: Option<Summaries>,
     status: Mutex<Status>,
     checks: SingleFlight<Depth, ()>,
     suspected: Notify,
@@ -127,6 +133,7 @@ impl Monitor {
         shared: Arc<Shared>,
         actor: &'static str,
         store: Arc<dyn Store>,
+        summaries: Option<Summaries>,
         settings: &StoreSettings,
     ) -> Self {
         let tenancy = Seniority::new(settings.are_shared).tenancy();
@@ -134,6 +141,7 @@ impl Monitor {
             shared,
             actor,
             store,
+            summaries,
             status: Mutex::new(Status { tenancy, replaced: settings.replaced.clone(), ..Status::default() }),
             checks: SingleFlight::default(),
             suspected: Notify::new(),
@@ -173,9 +181,27 @@ impl Monitor {
         written
     }
 
-    /// Uses the extension only for a change that needs it.
+    /// Decides the conditional timers of `change`. Returns `None` if that leaves nothing to save.
+    pub(super) async fn decide_timers(&self, change: &Change) -> Result<Option<Arc<Change>>, String> {
+        let store = self.messages()?;
+        let heads = self.request(try_join_all(change.undecided_timers().map(|queue| store.head(queue, 0)))).await?;
+        let pending = change.undecided_timers().zip(heads).filter(|(_, head)| head.length > 0);
+        let decided = change.decide_timers(pending.map(|(queue, _)| &queue.name));
+        Ok((!decided.is_empty()).then(|| Arc::new(decided)))
+    }
+
+    /// Uses the extensions only for a change that needs them.
     async fn write(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
-        let is_plain = change.rows() == 0 && !change.cancels_all_timers;
+        if let Some(summaries) = &self.summaries
+            && let Ok(store) = summaries.store(&*self.store)
+        {
+            let (committed, refusal) = store.commit_with_summary(id, expected, change).await?;
+            if let Some(reason) = refusal.as_ref().or(change.summary.as_ref().and_then(|it| it.0.as_ref().err())) {
+                summaries.record_refusal(self.shared.context.uptime(), id, reason);
+            }
+            return Ok(committed);
+        }
+        let is_plain = !change.concerns_rows();
         match &change.state {
             StateChange::Save(record) if is_plain => {
                 self.store.save(id, expected, record.clone()).await.map(without_rows)
@@ -218,6 +244,7 @@ impl Monitor {
             store_errors: status.errors.count,
             store_error: status.errors.latest(now),
             outage: status.health.failure().map(|error| Outage { error: Some(error.to_owned()), is_private }),
+            summaries: self.summaries.as_ref().map(|summaries| summaries.report(now, &*self.store)),
             ..report
         }
     }
@@ -464,6 +491,10 @@ impl Monitor {
             Ok(store) => within(limit, store.prepare()).await?,
             Err(reason) => MessageSupport::Missing(reason),
         };
+        // An incomplete setup has retries of its own, which are spaced so that they do not hold up the saves.
+        if let Some(summaries) = self.summaries.as_ref().filter(|summaries| !summaries.needs_setup()) {
+            within(limit, summaries.prepare(self.actor, &*self.store)).await?;
+        }
         let mut status = self.status();
         status.report.has_messages = Some(support == MessageSupport::Available);
         status.support = Some(support);

@@ -23,7 +23,7 @@ use crate::{
     provider::BoxError,
 };
 
-/// No type can have these names.
+/// No type can have these names. The statements in `prepared.rs` take a type's heartbeat as proof that it has had a host.
 const HEARTBEATS: &str = "datad-gossip/hosts";
 const CLUSTERS: &str = "datad-gossip/clusters";
 /// The id of the row that has the order of the clusters of all types.
@@ -183,7 +183,7 @@ impl Host {
         self.ask_store(save).await
     }
 
-    async fn ask_store<T>(&self, request: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
+    pub(super) async fn ask_store<T>(&self, request: impl Future<Output = Result<T, BoxError>>) -> Result<T, String> {
         timeout(self.monitor.request_limit(), isolated(request)).await.map_err(|_| "it has timed out")?
     }
 

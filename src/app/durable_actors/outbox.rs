@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
+    time::SystemTime,
 };
 
 use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::{
+    due::{Due, time_of},
     id_check::{Address, IdCheck, IdError, StoredIds},
     monitor::Monitor,
     store::StateId,
@@ -21,10 +22,12 @@ use crate::{
     },
     client::{Client, HandlerRun},
     core::app::{
-        change::{Change, MessageId, NewMessage, QueueId, whole_ms},
+        change::{Change, MessageId, NewMessage, QueueId},
         reach::{self, Sightings, Unreachable},
     },
     key::Key,
+    util::single_flight::SingleFlight,
+    world::World,
 };
 
 /// The messages that may wait between one sender and one receiver.
@@ -35,8 +38,6 @@ const CALL_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// With the actor's id, a timer's name or an idempotency key has to fit into an index entry.
 const NAME_BYTES_MAX: usize = 512;
-/// A hundred years. Any database can add that to its time.
-pub(super) const DELAY_MAX: Duration = Duration::from_secs(36_525 * 86_400);
 
 /// Why a message or a timer was refused. Nothing of it is saved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +46,7 @@ pub enum SendError {
     /// The stores or the hosts do not allow it. A retry helps once the deployment has changed.
     #[error("{0}")]
     Unsupported(String),
-    /// The id, name, delay or request cannot be stored, or the call has too many. A retry does not help.
+    /// The id, name, due time or request cannot be stored, or the call has too many. A retry does not help.
     #[error("{0}")]
     Invalid(String),
     /// Too many messages of this actor wait for this receiver. A retry helps once it has handled some.
@@ -73,10 +74,18 @@ pub(super) struct Sender {
     receivers: Mutex<BTreeMap<&'static str, &'static Protocol>>,
     sightings: Mutex<Sightings>,
     pub(super) ids: StoredIds,
+    clock_reads: SingleFlight<(), Result<Option<u64>, String>>,
+}
+
+/// What a new timer does if one of its name is pending.
+#[derive(Clone, Copy)]
+pub(super) enum IfPending {
+    Replace,
+    Keep,
 }
 
 pub(super) struct Outbox {
-    sender: Arc<Sender>,
+    pub(super) sender: Arc<Sender>,
     key: Key,
     change: Change,
     size_bytes: usize,
@@ -98,12 +107,20 @@ impl Sender {
             receivers: Mutex::default(),
             sightings: Mutex::default(),
             ids: StoredIds::default(),
+            clock_reads: SingleFlight::default(),
         }
     }
 
     /// Fails unless this type may use messages, timers and idempotency keys.
     pub(super) fn check_support(&self) -> Result<(), SendError> {
         self.monitor.messages().map(drop).map_err(|reason| self.unsupported(&reason))
+    }
+
+    /// Reads the store's clock. Concurrent callers share a read that begins after their calls.
+    pub(super) async fn now(&self) -> Result<SystemTime, String> {
+        let read = async { self.monitor.request(self.monitor.extension()?.now_ms()).await };
+        let unix_ms = Box::pin(self.clock_reads.join_next(&(), read)).await?;
+        Ok(time_of(unix_ms.ok_or("its store has no clock")?))
     }
 
     pub(super) fn record_length(&self, queue: &QueueId, length: u64) {
@@ -154,7 +171,12 @@ impl Sender {
     }
 
     /// Compares the id of a receiver with those in this type's store, which is the receiver's too.
-    async fn check_id(&self, receiver: &'static Protocol, key: &Key, check: IdCheck) -> Result<(), SendError> {
+    pub(super) async fn check_id(
+        &self,
+        receiver: &'static Protocol,
+        key: &Key,
+        check: IdCheck,
+    ) -> Result<(), SendError> {
         if check.has_passed(&self.client, receiver) {
             return Ok(());
         }
@@ -212,7 +234,7 @@ impl Outbox {
             }
             *added += 1;
         }
-        let message = self.admit(queue, None, body)?;
+        let message = self.admit(queue, body)?;
         self.change.sent.push(message);
         if is_undecided {
             self.undecided.insert(receiver.name(), receiver);
@@ -225,7 +247,8 @@ impl Outbox {
         &mut self,
         actor: &'static str,
         name: &str,
-        delay: Duration,
+        due: Due,
+        if_pending: IfPending,
         body: Bytes,
     ) -> Result<(), SendError> {
         let own = self.sender.protocol.name();
@@ -235,20 +258,24 @@ impl Outbox {
             )));
         }
         check_name("a timer's name", name).map_err(SendError::Invalid)?;
-        if delay > DELAY_MAX {
-            return Err(SendError::Invalid(format!("a timer's delay is {delay:?}, but the limit is 100 years")));
-        }
+        let mut timer = self.admit(StateId::of(own, &self.key).queue(timer_queue(name)), body)?;
+        due.apply_to(&mut timer).map_err(SendError::Invalid)?;
         self.sender.check_support()?;
-        let queue = StateId::of(own, &self.key).queue(timer_queue(name));
-        let message = self.admit(queue, Some(whole_ms(delay)), body)?;
-        self.change.timers.insert(timer_queue(name), Some(message));
+        if timer.at_ms.is_some() && !self.sender.monitor.messages().is_ok_and(|store| store.has_dates()) {
+            let reason = format!("{own} cannot set a timer at a time: its store lacks MessageStore::has_dates");
+            return Err(SendError::Unsupported(reason));
+        }
+        match if_pending {
+            IfPending::Replace => self.change.replace_timer(timer_queue(name), Some(timer)),
+            IfPending::Keep => self.change.set_timer_unless_pending(timer),
+        }
         Ok(())
     }
 
     pub(super) fn cancel_timer(&mut self, name: &str) {
         // No timer can have an invalid name.
         if check_name("", name).is_ok() {
-            self.change.timers.insert(timer_queue(name), None);
+            self.change.replace_timer(timer_queue(name), None);
         }
     }
 
@@ -278,11 +305,8 @@ impl Outbox {
         }
     }
 
-    fn admit(&mut self, queue: QueueId, delay_ms: Option<u64>, body: Bytes) -> Result<NewMessage, SendError> {
-        if body.len() > MESSAGE_BYTES_MAX {
-            let reason = format!("the message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}", body.len());
-            return Err(SendError::Invalid(reason));
-        }
+    fn admit(&mut self, queue: QueueId, body: Bytes) -> Result<NewMessage, SendError> {
+        check_size(&body)?;
         if self.change.rows() >= CALL_ROWS_MAX || self.size_bytes + body.len() > CALL_BYTES_MAX {
             return Err(SendError::Invalid(format!(
                 "one call can have {CALL_ROWS_MAX} messages and timers, with {CALL_BYTES_MAX} bytes in all; \
@@ -290,10 +314,21 @@ impl Outbox {
             )));
         }
         self.size_bytes += body.len();
-        let world = &self.sender.client.shared().context.world;
-        let id = MessageId(u128::from(world.seed()) << 64 | u128::from(world.seed()));
-        Ok(NewMessage { queue, id, delay_ms, body })
+        let id = random_id(&*self.sender.client.shared().context.world);
+        Ok(NewMessage { queue, id, delay_ms: None, at_ms: None, body })
     }
+}
+
+pub(crate) fn random_id(world: &dyn World) -> MessageId {
+    MessageId(u128::from(world.seed()) << 64 | u128::from(world.seed()))
+}
+
+pub(super) fn check_size(body: &[u8]) -> Result<(), SendError> {
+    if body.len() > MESSAGE_BYTES_MAX {
+        let reason = format!("the message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}", body.len());
+        return Err(SendError::Invalid(reason));
+    }
+    Ok(())
 }
 
 /// Checks a timer's name or an idempotency key.

@@ -1,17 +1,21 @@
 //! The stored form of a state: a CBOR map with the type's `version`, the `fields` that a reader must know, and the encoded `state`.
-//! A message has the same form.
+//! A message has the same form. In one from a transaction, the shape of the receiver's id follows as a second CBOR item, if that id has fields.
 
 use std::any::type_name;
 
 use anyhow::{anyhow, bail};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 
 use crate::{
     app::common::calls,
     encoding::{
         digest::Digest,
         fields::Fields,
+        id_shape::IdShape,
         needed,
         round_trip::{BestEncoding, Original},
         value::{self, Format},
@@ -136,6 +140,17 @@ pub(super) fn decode_message<T: Serialize + DeserializeOwned + Send>(body: &[u8]
         return Err("it has fields that this node's request type lacks; deploy a version that has them".to_owned());
     }
     Ok(request)
+}
+
+/// Appends the shape of its receiver's id to a message. Release 0.7.0 ignores that.
+pub(super) fn with_id_shape(body: &[u8], shape: &IdShape) -> Bytes {
+    [body, &calls::encode(shape)].concat().into()
+}
+
+pub(super) fn id_shape_of(mut body: &[u8]) -> Result<Option<IdShape>, String> {
+    let damaged = |error: ciborium::de::Error<_>| format!("the message is damaged: {error}");
+    ciborium::from_reader::<IgnoredAny, _>(&mut body).map_err(damaged)?;
+    (!body.is_empty()).then(|| ciborium::from_reader(&mut body).map_err(damaged)).transpose()
 }
 
 fn build_record(version: u16, value: &Original<'_>, state: Bytes) -> Bytes {
@@ -272,6 +287,13 @@ mod tests {
         assert_eq!(update(&mut snapshot(&0), &7).unwrap(), &record[..]);
         assert_eq!(OldState::parse(record).unwrap().decode::<f64>().unwrap(), 7.0);
         assert_eq!(encode_message(2, &7).unwrap(), &record[..]);
+        let shape = crate::encoding::id_shape::of(&(Some(Old::default()), 1), false).unwrap().unwrap();
+        let message = with_id_shape(record, &shape);
+        assert_eq!(&message[record.len()..], b"\xa1eTuple\x82\xa1gPresent\xa1fStruct\x81\x82biddOpendOpen");
+        assert_eq!(
+            (decode_message(&message), id_shape_of(&message), id_shape_of(record)),
+            (Ok(7), Ok(Some(shape)), Ok(None))
+        );
         let outcome = RecordedOutcome { request: "1".into(), result: Ok("2".into()) };
         assert_eq!(calls::encode(&outcome), &b"\xa2grequestA1fresult\xa1bOkA2"[..]);
     }

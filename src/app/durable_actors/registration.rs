@@ -82,6 +82,7 @@ impl Service for DurableType {
         let handlers = serve(handlers, service, &self.link, Host::on_list_pending);
         let handlers = serve(handlers, service, &self.link, Host::on_discard);
         let handlers = serve(handlers, service, &self.link, Host::on_discard_many);
+        let handlers = serve(handlers, service, &self.link, Host::on_refresh_summaries);
         let handlers = serve(handlers, service, &self.link, Host::on_describe);
         let handlers = serve(handlers, service, &self.link, Host::on_read_state);
         let handlers = serve(handlers, service, &self.link, Host::on_poll);
@@ -108,6 +109,7 @@ impl Service for DurableType {
                 host.keep_measuring_queues(),
                 host.keep_expiring_outcomes(),
                 host.keep_watching_neighbours(),
+                host.keep_checking_summaries(),
                 host.monitor.keep_checking()
             );
         });

@@ -179,11 +179,18 @@ impl InUse {
 
     /// Carries out a round, and returns the next one.
     async fn commit(&self, round: Round<Call>) -> Option<Round<Call>> {
-        let Round { expected, change, calls } = round;
+        let Round { expected, mut change, calls } = round;
         let spans = round_spans(&calls, change.is_some());
         let span = spans.first().cloned().unwrap_or_else(Span::none);
         let tenure = self.host.tenure_if_watched(&self.key);
-        let result = self.host.monitor.commit(&self.id, expected, change.as_deref()).instrument(span).await;
+        let write = async {
+            if let Some(undecided) = change.as_deref().filter(|change| !change.conditional_timers.is_empty()) {
+                let decided = Box::pin(self.host.monitor.decide_timers(undecided)).await;
+                change = decided.map_err(|reason| SaveError::NotApplied(reason.into()))?;
+            }
+            self.host.monitor.commit(&self.id, expected, change.as_deref()).await
+        };
+        let result = write.instrument(span).await;
         drop(spans);
         self.host.tell_watchers(&self.key, tenure, expected, change.as_deref(), &result);
         self.host.monitor.record_round(&self.id, change.is_some(), result.as_ref().err());

@@ -134,6 +134,7 @@ impl State {
             return Ok((reply, change));
         }
         let record = behavior.update(&mut self.snapshot, &value).map_err(unencodable)?;
+        change.summary = record.as_ref().and_then(|_| behavior.summary(&value));
         self.value = Some(value);
         change.state = record.map_or(StateChange::Keep, StateChange::Save);
         Ok((reply, change))

@@ -122,6 +122,12 @@ pub trait Store: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Returns the extension for summaries, which only the library's own stores have.
+    #[doc(hidden)]
+    fn summaries(&self) -> Option<&dyn SummaryStore> {
+        None
+    }
+
     /// Returns the transaction that keeps the database from removing dead rows.
     #[doc(hidden)]
     async fn oldest_snapshot(&self) -> Result<Option<OldestSnapshot>, BoxError> {
@@ -157,6 +163,10 @@ impl<S: Store + ?Sized> Store for Arc<S> {
 
     async fn swap_heartbeat(&self, id: &StateId, record: Bytes) -> Result<Option<Bytes>, BoxError> {
         (**self).swap_heartbeat(id, record).await
+    }
+
+    fn summaries(&self) -> Option<&dyn SummaryStore> {
+        (**self).summaries()
     }
 
     async fn oldest_snapshot(&self) -> Result<Option<OldestSnapshot>, BoxError> {
@@ -245,7 +255,13 @@ pub trait MessageStore: Send + Sync {
         Ok(count)
     }
 
-    /// Returns the time, by which attempts are counted. With `None`, a handler that kills its process is retried at once, without end.
+    /// Returns whether [`commit`](Self::commit) stores the due times of [`NewMessage::due_ms`](crate::durable_actors::NewMessage::due_ms).
+    /// Otherwise it gets only delays, and a timer at a time fails.
+    fn has_dates(&self) -> bool {
+        false
+    }
+
+    /// Returns the time, for [`Context::now`](super::Context::now) and to count attempts. With `None`, a handler that kills its process is retried at once, without end.
     async fn now_ms(&self) -> Result<Option<u64>, BoxError>;
 
     /// If the message has the failures and the error of `attempt`: counts a failure, stores the note as its error, and makes it due after
@@ -267,4 +283,43 @@ pub trait MessageStore: Send + Sync {
     /// Returns each type that has a row with a past due time, and for how long one of those has existed and been due. Its cost must
     /// follow only the number of types. `doctor` needs it for types that no node hosts.
     async fn overdue_types(&self) -> Result<Vec<(String, u64)>, BoxError>;
+}
+
+/// The extension of a [`Store`] that keeps a summary beside each state, and the version that it belongs to.
+#[doc(hidden)]
+#[async_trait]
+pub trait SummaryStore: Send + Sync {
+    /// Adds the columns and the view if necessary.
+    async fn prepare_summaries(&self) -> Result<SummarySetup, BoxError>;
+
+    /// Like [`MessageStore::commit`]. A change of the state replaces the summary, and any other keeps a current one current. If the
+    /// database refuses the summary, the change is saved without it, and the reason is returned.
+    async fn commit_with_summary(
+        &self,
+        id: &StateId,
+        expected: u64,
+        change: &Change,
+    ) -> Result<(Committed, Option<String>), SaveError>;
+
+    /// Sets the summary of an actor that still has this `state`, without advancing its version. Returns the reason of a refusal.
+    async fn replace_summary(
+        &self,
+        id: &StateId,
+        state: Bytes,
+        summary: Option<Arc<str>>,
+    ) -> Result<Option<String>, SaveError>;
+
+    /// Counts the states without a current summary among the next `limit` rows of the type of `after`. Returns the last id too.
+    async fn count_missing_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError>;
+}
+
+/// What a database has for summaries. Each text says what an operator has to do.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SummarySetup {
+    Complete,
+    WithoutView(String),
+    WithoutColumns(String),
+    /// Another transaction has kept the columns from being added.
+    Locked,
 }

@@ -14,13 +14,17 @@ use super::host::Host;
 use crate::{
     app::{
         common::calls::{self, Address, Call, WhenFull},
-        key_actors::{Protocol, group},
+        key_actors::group,
     },
     client::Client,
-    core::app::{
-        change::{Change, QueueId},
-        deliveries::Lane,
-        poll::POLL_INTERVAL,
+    core::{
+        app::{
+            Group,
+            change::{Change, QueueId},
+            deliveries::Lane,
+            poll::POLL_INTERVAL,
+        },
+        membership::ServiceId,
     },
     key::{Key, NodeName},
 };
@@ -44,11 +48,42 @@ impl Call for Wake {
     const METHOD: &'static str = "wake";
 }
 
+impl Client {
+    /// Tells the hosts of `keys` to look at their queues of this name.
+    pub(crate) fn wake_receivers(
+        &self,
+        group: &Group,
+        service: &ServiceId,
+        queue: &str,
+        keys: impl IntoIterator<Item = Key>,
+    ) {
+        let mut by_host = BTreeMap::<NodeName, Vec<Key>>::new();
+        for key in keys {
+            let Some(host) = group.hosts(&key).next().cloned() else { continue };
+            by_host.entry(host).or_default().push(key);
+        }
+        for (node, keys) in by_host {
+            let shared = self.shared().clone();
+            let service = service.clone();
+            let queue = queue.to_owned();
+            self.shared().context.spawn(async move {
+                let to = Address { node: &node, service: &service.name, version: service.version };
+                for keys in keys.chunks(WAKE_KEYS_MAX) {
+                    let wake = Wake { queue: queue.clone(), keys: keys.to_vec() };
+                    let _ = calls::send(&shared, to, &keys[0], &wake, POLL_INTERVAL, WhenFull::Fail).await;
+                }
+            });
+        }
+    }
+}
+
 impl Host {
     /// Wakes the receivers of what the actor of `key` has just saved.
     pub(super) fn announce_rows(self: &Arc<Self>, key: &Key, change: &Change, lengths: &[u64]) {
         for timer in change.timers.values().flatten() {
-            let delay = Duration::from_millis(timer.delay_ms.unwrap_or_default());
+            // For a timer at a time, this node's clock is only a guess at the store's. The poll makes up for a wrong one.
+            let now_ms = self.shared().context.world.unix_ms();
+            let delay = Duration::from_millis(timer.due_ms(now_ms).saturating_sub(now_ms));
             self.wake_after(delay, key.clone(), timer.queue.name.clone(), Lane::Timers);
         }
         let mut receivers = BTreeMap::<_, BTreeSet<Key>>::new();
@@ -59,35 +94,15 @@ impl Host {
         }
         for ((actor, queue), keys) in receivers {
             if let Some(protocol) = self.sender.protocol_of(actor) {
-                self.wake_receivers(protocol, queue, keys);
+                let client = Client::new(self.shared().clone());
+                client.wake_receivers(&group(protocol, &client), &protocol.service_id(), queue, keys);
             }
-        }
-    }
-
-    fn wake_receivers(&self, protocol: &'static Protocol, queue: &str, keys: BTreeSet<Key>) {
-        let group = group(protocol, &Client::new(self.shared().clone()));
-        let mut by_host = BTreeMap::<NodeName, Vec<Key>>::new();
-        for key in keys {
-            let Some(host) = group.hosts(&key).next().cloned() else { continue };
-            by_host.entry(host).or_default().push(key);
-        }
-        for (node, keys) in by_host {
-            let shared = self.shared().clone();
-            let queue = queue.to_owned();
-            self.shared().context.spawn(async move {
-                let service = protocol.service_id();
-                let to = Address { node: &node, service: &service.name, version: service.version };
-                for keys in keys.chunks(WAKE_KEYS_MAX) {
-                    let wake = Wake { queue: queue.clone(), keys: keys.to_vec() };
-                    let _ = calls::send(&shared, to, &keys[0], &wake, POLL_INTERVAL, WhenFull::Fail).await;
-                }
-            });
         }
     }
 
     pub(super) async fn on_wake(self: Arc<Self>, _: Key, wake: Wake) {
         for key in &wake.keys {
-            self.wake(key, wake.queue.clone(), Lane::Messages);
+            self.wake(key, wake.queue.clone(), Lane::of(&wake.queue, 0));
         }
     }
 

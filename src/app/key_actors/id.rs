@@ -50,16 +50,21 @@ pub(crate) fn key_of(
     actor: &'static str,
     id: &(impl IdType + ?Sized),
 ) -> Result<(Key, Option<IdShape>), String> {
+    let (key, shape) = key_without_node(id)?;
+    if let Some(variant) = id.variant_hash() {
+        check_variant(client, actor, &key.unescape(), variant)?;
+    }
+    Ok((key, shape))
+}
+
+/// Like [`key_of`], without comparing the id with those that a node has had.
+pub(crate) fn key_without_node(id: &(impl IdType + ?Sized)) -> Result<(Key, Option<IdShape>), String> {
     let json = serde_json::to_string(id).map_err(|error| unusable(&error))?;
     let key = Key::escape(&json).map_err(|error| unusable(&error))?;
-    let variant = id.variant_hash();
-    if let Some(variant) = variant {
-        check_variant(client, actor, &json, variant)?;
-    }
     if !json.starts_with(['{', '[']) {
         return Ok((key, None));
     }
-    let shape = id_shape::of(&id, variant.is_some()).map_err(|error| unusable(&error))?;
+    let shape = id_shape::of(&id, id.variant_hash().is_some()).map_err(|error| unusable(&error))?;
     Ok((key, shape))
 }
 

@@ -72,7 +72,7 @@ pub use self::{
 pub(crate) use self::{
     attempt::{Unanswered, group},
     behavior::{Behavior, EncodedReply, Engine, MemoryCodec, Methods},
-    id::key_of,
+    id::{key_of, key_without_node},
     intake::{Answer, Intake, notice},
     messages::{CallId, Claim, Describe, Description, KEYS_LISTED, ListKeys, Order, Outcome, Withdraw},
     payload::Payload,

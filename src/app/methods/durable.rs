@@ -1,6 +1,9 @@
 //! The methods of a durable actor: their refusals, and how they are called, sent and set as timers.
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 use anyhow::{bail, ensure};
 
@@ -8,7 +11,7 @@ use super::{
     call::{Callee, PendingReply},
     reply::{MethodError, Reply},
 };
-use crate::app::durable_actors::{Context, Durable, DurableHandle, Repetition, SendError};
+use crate::app::durable_actors::{Context, Due, Durable, DurableHandle, PreparedMessage, Repetition, SendError};
 
 /// A durable type whose methods can be messages and timers. The attribute [`durable`](crate::durable) implements it.
 #[diagnostic::on_unimplemented(
@@ -18,20 +21,51 @@ use crate::app::durable_actors::{Context, Durable, DurableHandle, Repetition, Se
 pub trait Receiver: Durable {
     /// Has the type's methods. Each returns a `Result<(), SendError>`.
     type Sender<'a>;
+    /// Has the type's methods. Each returns a `Result<PreparedMessage, SendError>`.
+    type Preparer<'a>;
 
     #[doc(hidden)]
-    fn sender(destination: Destination<'_, Self>) -> Self::Sender<'_>;
+    fn sender(destination: InCall<'_, Self>) -> Self::Sender<'_>;
+
+    #[doc(hidden)]
+    fn preparer(destination: InTransaction<'_, Self>) -> Self::Preparer<'_>;
 }
 
 /// Where a method is sent.
-pub struct Destination<'a, D: Durable> {
+pub trait Destination<D: Durable> {
+    /// What the sender's methods return.
+    type Sent;
+
+    /// Sends `request`.
+    ///
+    /// # Errors
+    /// See [`SendError`].
+    fn send(self, request: D::Request) -> Result<Self::Sent, SendError>;
+}
+
+/// A message or a timer of the running call.
+pub struct InCall<'a, D: Durable> {
     context: &'a Context,
     target: Target<'a, D::Id>,
 }
 
+/// A message for the application's transaction.
+pub struct InTransaction<'a, D: Durable>(&'a D::Id);
+
 enum Target<'a, Id: ?Sized> {
     Actor(&'a Id),
-    Timer { name: &'a str, delay: Duration },
+    Timer(&'a str, Duration),
+    TimerAt(&'a str, SystemTime),
+    TimerUnlessPending(&'a str, Due),
+}
+
+impl PreparedMessage {
+    /// Encodes a method for the actor `id`, as in `PreparedMessage::to::<Account>(&7).deposit(5)?`. See [`PreparedMessage::new`] for the
+    /// errors. A method that can refuse cannot be sent.
+    #[must_use = "call one of the receiver's methods on it"]
+    pub fn to<D: Receiver>(id: &D::Id) -> D::Preparer<'_> {
+        D::preparer(InTransaction(id))
+    }
 }
 
 impl Context {
@@ -39,33 +73,59 @@ impl Context {
     /// the errors. A method that can refuse cannot be sent.
     #[must_use = "call one of the receiver's methods on it"]
     pub fn to<'a, D: Receiver>(&'a self, id: &'a D::Id) -> D::Sender<'a> {
-        D::sender(Destination { context: self, target: Target::Actor(id) })
+        D::sender(InCall { context: self, target: Target::Actor(id) })
     }
 
     /// Sets a method of this actor as the timer `name`, as in `context.timer::<Self>("expire", delay).release()?`. See
     /// [`Context::set_timer`] for the guarantees and the errors. A method that can refuse cannot be a timer.
     #[must_use = "call one of the actor's methods on it"]
     pub fn timer<'a, D: Receiver>(&'a self, name: &'a str, delay: Duration) -> D::Sender<'a> {
-        D::sender(Destination { context: self, target: Target::Timer { name, delay } })
+        D::sender(InCall { context: self, target: Target::Timer(name, delay) })
+    }
+
+    /// Like [`Context::timer`], at a `time` by the store's clock. See [`Context::set_timer_at`].
+    #[must_use = "call one of the actor's methods on it"]
+    pub fn timer_at<'a, D: Receiver>(&'a self, name: &'a str, time: SystemTime) -> D::Sender<'a> {
+        D::sender(InCall { context: self, target: Target::TimerAt(name, time) })
+    }
+
+    /// Like [`Context::timer`] or [`Context::timer_at`], but a pending timer of this name stays. See [`Context::set_timer_unless_pending`].
+    #[must_use = "call one of the actor's methods on it"]
+    pub fn timer_unless_pending<'a, D: Receiver>(&'a self, name: &'a str, due: impl Into<Due>) -> D::Sender<'a> {
+        D::sender(InCall { context: self, target: Target::TimerUnlessPending(name, due.into()) })
     }
 }
 
-impl<D: Durable> Destination<'_, D> {
-    /// Adds `request` to the running call.
-    ///
-    /// # Errors
-    /// See [`SendError`].
-    pub fn send(self, request: D::Request) -> Result<(), SendError> {
+impl<D: Durable> Destination<D> for InCall<'_, D> {
+    type Sent = ();
+
+    fn send(self, request: D::Request) -> Result<(), SendError> {
         match self.target {
             Target::Actor(id) => self.context.send::<D>(id, request),
-            Target::Timer { name, delay } => self.context.set_timer::<D>(name, delay, request),
+            Target::Timer(name, delay) => self.context.set_timer::<D>(name, delay, request),
+            Target::TimerAt(name, time) => self.context.set_timer_at::<D>(name, time, request),
+            Target::TimerUnlessPending(name, due) => self.context.set_timer_unless_pending::<D>(name, due, request),
         }
     }
 }
 
-impl<D: Durable> fmt::Debug for Destination<'_, D> {
+impl<D: Durable> Destination<D> for InTransaction<'_, D> {
+    type Sent = PreparedMessage;
+
+    fn send(self, request: D::Request) -> Result<PreparedMessage, SendError> {
+        PreparedMessage::new::<D>(self.0, request)
+    }
+}
+
+impl<D: Durable> fmt::Debug for InCall<'_, D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Destination").field("actor", &D::NAME).finish_non_exhaustive()
+        f.debug_struct("InCall").field("actor", &D::NAME).finish_non_exhaustive()
+    }
+}
+
+impl<D: Durable> fmt::Debug for InTransaction<'_, D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("InTransaction").field("actor", &D::NAME).finish_non_exhaustive()
     }
 }
 

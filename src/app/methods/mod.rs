@@ -39,7 +39,7 @@ pub mod __private {
     pub use super::{
         call::{Callee, call},
         checks::{CanFail, NoRefusal, OtherType, Travels, TypeOf, assert_travels},
-        durable::{Destination, settle},
+        durable::{Destination, InCall, InTransaction, settle},
         in_memory::{Handoff, WithState, WithoutState},
         reply::{MethodError, Refusal, Reply, reply_of},
     };

@@ -122,7 +122,7 @@ impl Lane {
 
     /// Returns the lane of an entry of the poll. That cannot tell the retry of a timer, or of a message with others behind it.
     pub(crate) fn of(queue: &str, due_ms: u64) -> Self {
-        if queue.starts_with(QueueId::TIMER_PREFIX) {
+        if QueueId::is_timed(queue) {
             Self::Timers
         } else if due_ms == 0 {
             Self::Messages

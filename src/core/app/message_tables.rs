@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::change::{Change, MessageId, QueueId};
+use super::change::{Change, MessageId, NewMessage, QueueId};
 
 /// A message or a timer in a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,7 +106,7 @@ impl Attempt {
 impl DueQueue {
     /// Returns whether its queue starts with a message that has been postponed.
     pub(crate) fn shows_failure(&self) -> bool {
-        !self.queue.name.starts_with(QueueId::TIMER_PREFIX) && (self.due_ms > 0 || self.overdue_ms.is_none())
+        !QueueId::is_timed(&self.queue.name) && (self.due_ms > 0 || self.overdue_ms.is_none())
     }
 }
 
@@ -146,21 +146,22 @@ impl MessageTables {
             let row = (now_ms + outcome.retention_ms, outcome.record.clone());
             self.outcomes.insert((actor, id.to_owned(), key.to_owned()), row);
         }
-        let mut lengths = Vec::new();
-        for message in change.appended() {
-            let row = StoredMessage {
-                id: message.id,
-                position: self.rows(&message.queue).next_back().map_or(1, |newest| newest.position + 1),
-                created_ms: now_ms,
-                due_ms: message.delay_ms.map_or(0, |delay_ms| now_ms + delay_ms),
-                failures: 0,
-                error: None,
-                body: message.body.clone(),
-            };
-            self.insert(message.queue.clone(), row);
-            lengths.push(self.length(&message.queue));
-        }
-        Some(lengths)
+        Some(change.appended().map(|message| self.append(message, now_ms)).collect())
+    }
+
+    /// Returns the new length of the message's queue.
+    pub fn append(&mut self, message: &NewMessage, now_ms: u64) -> u64 {
+        let row = StoredMessage {
+            id: message.id,
+            position: self.rows(&message.queue).next_back().map_or(1, |newest| newest.position + 1),
+            created_ms: now_ms,
+            due_ms: message.due_ms(now_ms),
+            failures: 0,
+            error: None,
+            body: message.body.clone(),
+        };
+        self.insert(message.queue.clone(), row);
+        self.length(&message.queue)
     }
 
     #[must_use]
@@ -274,6 +275,16 @@ impl MessageTables {
     /// Lists all messages and timers.
     pub fn all(&self) -> impl Iterator<Item = (&QueueId, &StoredMessage)> {
         self.messages.iter().map(|((queue, _), row)| (queue, row))
+    }
+
+    /// Lists the oldest row of each queue.
+    pub(crate) fn heads(&self) -> impl Iterator<Item = (&QueueId, &StoredMessage)> {
+        let mut last = None;
+        self.all().filter(move |(queue, _)| last.replace(*queue) != Some(*queue))
+    }
+
+    pub(crate) fn row(&self, message: MessageId) -> Option<&StoredMessage> {
+        self.messages.get(self.by_id.get(&message)?)
     }
 
     fn rows(&self, queue: &QueueId) -> impl DoubleEndedIterator<Item = &StoredMessage> + use<'_> {

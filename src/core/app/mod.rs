@@ -7,7 +7,7 @@
 //! | `silence` | how long it waits for a host that may only be paused |
 //! | `turns`, `call_budget` | which of the waiting calls runs next, and how many may wait |
 //! | `commits` | when a durable actor saves and replies |
-//! | `change`, `message_tables` | what a save writes, and what a store makes of it |
+//! | `change`, `summary`, `message_tables` | what a save writes, and what a store makes of it |
 //! | `poll`, `deliveries` | which of their messages are looked for, and delivered next |
 //! | `attempts` | which attempts are recorded, so that a crash counts as their failure |
 //! | `watches` | when the watchers of a durable actor are answered, and when its store is read for them |
@@ -52,6 +52,7 @@ mod silence;
 mod stall_model;
 pub(crate) mod statistics;
 mod stores;
+pub(crate) mod summary;
 pub(crate) mod turns;
 mod usage;
 pub(crate) mod watches;

@@ -16,7 +16,7 @@ use crate::key::Key;
 /// Also about how late a timer can be.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const POLL_ROWS_MAX: usize = 1_000;
-/// Sorts after the name of every queue, which starts with a type's name or the prefix of timers.
+/// Sorts after the name of every queue, which starts with a type's name or one of the prefixes of [`QueueId`].
 const AFTER_ALL_QUEUES: &str = "~";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,7 +187,7 @@ mod tests {
         let mut change = Change::default();
         for (number, (receiver, delay_ms)) in (0..).zip(rows) {
             let queue = QueueId { actor: "a", id: receiver.to_owned(), name: format!("a/{number}") };
-            change.sent.push(NewMessage { queue, id: MessageId(number), delay_ms, body: Bytes::new() });
+            change.sent.push(NewMessage { queue, id: MessageId(number), delay_ms, at_ms: None, body: Bytes::new() });
         }
         let mut tables = MessageTables::default();
         tables.commit("a", "sender", &change, 0).unwrap();

@@ -102,6 +102,22 @@ pub(crate) struct DurableReport {
     pub(crate) watchers: u64,
     pub(crate) second_cluster: Option<SecondCluster>,
     pub(crate) old_snapshot: Option<OldSnapshot>,
+    /// Set if the type has summaries.
+    pub(crate) summaries: Option<SummaryReport>,
+}
+
+/// The summaries of one type.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SummaryReport {
+    /// Whether the store is of a kind that has none.
+    pub(crate) is_unsupported: bool,
+    /// What keeps the store from having their columns or their view.
+    pub(crate) obstacle: Option<String>,
+    /// The actors without a current one. Only one host counts them.
+    pub(crate) missing: u64,
+    /// The latest one that could not be stored.
+    pub(crate) refusal: Option<Incident>,
 }
 
 /// Another cluster that hosts the same type on the same store.
@@ -208,6 +224,7 @@ impl DurableReport {
     fn redact(&mut self) {
         self.store_error.iter_mut().chain(&mut self.failing_poll).for_each(Incident::redact);
         self.oldest_due.iter_mut().for_each(Waiting::redact);
+        self.summaries.iter_mut().flat_map(|summaries| &mut summaries.refusal).for_each(Incident::redact);
         if let Some(outage) = self.outage.as_mut().filter(|outage| outage.is_private) {
             outage.error = None;
         }

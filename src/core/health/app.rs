@@ -75,6 +75,8 @@ fn diagnose_type(name: &str, reports: &Reports<'_, ActorReport>) -> Vec<Finding>
         findings.extend(late_message(name, &durable));
     }
     findings.extend(second_cluster(name, &durable));
+    findings.extend(unavailable_summaries(name, &durable));
+    findings.extend(missing_summaries(name, &durable));
     findings.extend(lost_state(name, reports));
     findings.extend(dead_host(name, reports));
     findings
@@ -153,6 +155,39 @@ fn second_cluster(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Fi
     let advice = "it handles some of this cluster's messages and timers; give it a database of its own, \
         or set DATAD_SHARED_STORES=true if that is intended";
     Some(Finding { severity, kind: "second_cluster", node: Some(node.clone()), message, advice })
+}
+
+fn unavailable_summaries(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let mut summaries = reports.iter().filter_map(|(node, durable)| Some((*node, durable.summaries.as_ref()?)));
+    let (node, report) = summaries.find(|(_, it)| it.is_unsupported || it.obstacle.is_some())?;
+    let kind = "summaries_unavailable";
+    let Some(obstacle) = &report.obstacle else {
+        let message = format!("{node} saves {name} without summaries, because its store has none");
+        let advice = "only SqliteStore and PostgresStore have them, without a wrapper";
+        return Some(Finding { severity: Severity::Note, kind, node: Some(node.clone()), message, advice });
+    };
+    let message = format!("{node} cannot set up the summaries of {name}: {}", printable(obstacle));
+    Some(warning(
+        kind,
+        node,
+        message,
+        "calls work; once that is fixed, call `refresh_summaries` for the actors that were saved before",
+    ))
+}
+
+fn missing_summaries(name: &str, reports: &Reports<'_, DurableReport>) -> Option<Finding> {
+    let summaries = reports.iter().filter_map(|(node, durable)| Some((*node, durable.summaries.as_ref()?)));
+    let (node, counted_by) = summaries.clone().filter(|(_, it)| it.missing > 0).max_by_key(|(_, it)| it.missing)?;
+    let mut message =
+        format!("the summary of {name} is missing or outdated for {}", counted(counted_by.missing, "actor", "actors"));
+    if let Some(refusal) = summaries.filter_map(|(_, it)| it.refusal.as_ref()).min_by_key(|refusal| refusal.ago) {
+        let actor = subject(name, refusal.id.as_deref());
+        message +=
+            &format!("; that of {actor} was refused {} ago{}", time(refusal.ago), cause(refusal.error.as_deref()));
+    }
+    let advice =
+        "queries of datad_summaries get NULL for those; fix the cause of any refusal, and call `refresh_summaries`";
+    Some(warning("summaries_missing", node, message, advice))
 }
 
 /// Names only the oldest one, because the types usually share a database.

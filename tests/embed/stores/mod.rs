@@ -2,6 +2,7 @@
 //!
 //! Starting PostgreSQL takes seconds, so a test runs several checks on one server.
 
+pub(crate) mod application;
 mod batches;
 mod connections;
 mod neighbours;

@@ -63,7 +63,7 @@ pub(super) async fn both_kinds(url: &str) -> [PostgresStore; 2] {
 }
 
 /// PgBouncer in transaction mode.
-pub(super) struct PgBouncer {
+pub(crate) struct PgBouncer {
     process: Child,
     folder: PathBuf,
 }
@@ -74,7 +74,7 @@ impl PgBouncer {
         Self::with_pool_size(server, 3).await
     }
 
-    pub(super) async fn with_pool_size(server: &Postgres, size: usize) -> Self {
+    pub(crate) async fn with_pool_size(server: &Postgres, size: usize) -> Self {
         let folder = server.path().display();
         let settings = format!(
             "[databases]\n* = host={folder} user=test\n[pgbouncer]\nlisten_port = 6432\nunix_socket_dir = {folder}\n\
@@ -89,7 +89,7 @@ impl PgBouncer {
         pooler
     }
 
-    pub(super) fn url(&self, database: &str) -> String {
+    pub(crate) fn url(&self, database: &str) -> String {
         format!("host={} port=6432 user=test dbname={database}", self.folder.display())
     }
 }

@@ -110,7 +110,8 @@ pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Scri
         script.cluster.pods = rng.random_bool(0.5);
         script.cluster.upgrade = !wanted.has_one_fault && rng.random_bool(0.15);
         // Most guarantees of caches and of actors in memory need a time without faults.
-        let is_durable = matches!(app, BuiltinApp::Durable | BuiltinApp::Messages | BuiltinApp::Watch);
+        let is_durable =
+            matches!(app, BuiltinApp::Durable | BuiltinApp::Messages | BuiltinApp::Watch | BuiltinApp::Signups);
         if faults == Faults::All && rng.random_bool(if is_durable { 0.7 } else { 0.25 }) {
             aimed::add(seed, &mut script);
         }

@@ -11,7 +11,7 @@ use deadpool_postgres::tokio_postgres::Row;
 
 use super::{
     failure::Failure,
-    statements::{Request, Statement, WriteReply, durable_commit},
+    statements::{Request, Statement, SummaryColumns, WriteReply, durable_commit},
     values::{Parameters, bigint, malformed, number, value},
 };
 use crate::{
@@ -21,28 +21,30 @@ use crate::{
 
 /// `IS TRUE` keeps the planner from turning `IN` into a join, for which it would expect few rows. A semicolon follows the colon in ASCII.
 /// The lock timeout is that of a plain write.
-const COMMIT: Statement = Statement::write(concat!(
+macro_rules! commit_sql {
+($($argument:literal, $name:literal, $columns:literal, $values:literal, $assignments:literal)?) => { concat!(
     "WITH input (
         actors, ids, versions, states, keeps, sweeps, consumers, consumed, cancellers, cancelled,
-        senders, to_actors, to_ids, queues, slots, ranks, messages, delays, bodies, recorders, keys, retentions, records,
+        senders, to_actors, to_ids, queues, slots, ranks, messages, delays, times, bodies, recorders, keys, retentions, records,
         now_ms, lock_timeout, synchronous_commit
-    ) AS (SELECT $1, $2, $3, $4, $5, $6, $7, $8::uuid[], $9, $10, $11, $12, $13, $14, $15, $16, $17::uuid[], $18, $19, $20, $21, $22, $23,
+    ) AS (SELECT $1, $2, $3, $4, $5, $6, $7, $8::uuid[], $9, $10, $11, $12, $13, $14, $15, $16, $17::uuid[], $18, $19, $20, $21, $22, $23, $24,
         floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint, set_config('lock_timeout', '50', true), ", durable_commit!(), "),
     call AS (
-        SELECT call.* FROM input, unnest(actors, ids, versions, states, keeps, sweeps)
-            WITH ORDINALITY AS call (actor, id, expected, state, keeps, sweeps, number)),
+        SELECT call.* FROM input, unnest(actors, ids, versions, states, keeps, sweeps", $($argument,)? ")
+            WITH ORDINALITY AS call (actor, id, expected, state, keeps, sweeps", $($name,)? ", number)),
     taken AS (
         SELECT number, message, (SELECT true FROM datad_messages WHERE message = wanted.message FOR UPDATE SKIP LOCKED) AS is_held
         FROM input, unnest(consumers, consumed) AS wanted (number, message)),
     written AS (
-        INSERT INTO datad_actors AS stored (actor, id, version, state)
-        SELECT actor, id, expected + 1, state FROM call
+        INSERT INTO datad_actors AS stored (actor, id, version, state", $($columns,)? ")
+        SELECT actor, id, expected + 1, state", $($values,)? " FROM call
         WHERE CASE WHEN number IN (SELECT number FROM taken WHERE is_held IS NULL) THEN false
             WHEN expected = 0 THEN (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id) IS NULL
             ELSE (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id AND version = expected
                 FOR NO KEY UPDATE SKIP LOCKED) END
         ON CONFLICT (actor, id) DO UPDATE SET version = excluded.version, state =
-            CASE WHEN (stored.actor, stored.id) IN (SELECT actor, id FROM call WHERE keeps) THEN stored.state ELSE excluded.state END
+            CASE WHEN (stored.actor, stored.id) IN (SELECT actor, id FROM call WHERE keeps) THEN stored.state ELSE excluded.state END",
+            $($assignments,)? "
             WHERE stored.version = excluded.version - 1
         RETURNING actor, id),
     saved AS (SELECT number, actor, id, sweeps FROM call WHERE ((actor, id) IN (SELECT actor, id FROM written)) IS TRUE),
@@ -64,9 +66,9 @@ const COMMIT: Statement = Statement::write(concat!(
     appended AS (
         INSERT INTO datad_messages (actor, id, queue, position, message, created_ms, due_ms, body)
         SELECT actor, id, queue, (ARRAY(SELECT newest FROM tail ORDER BY slot))[slot + 1] + rank,
-            message, now_ms, coalesce(now_ms + delay_ms, 0), body
-        FROM input, unnest(senders, to_actors, to_ids, queues, slots, ranks, messages, delays, bodies)
-            AS sent (number, actor, id, queue, slot, rank, message, delay_ms, body)
+            message, now_ms, coalesce(at_ms, now_ms + delay_ms, 0), body
+        FROM input, unnest(senders, to_actors, to_ids, queues, slots, ranks, messages, delays, times, bodies)
+            AS sent (number, actor, id, queue, slot, rank, message, delay_ms, at_ms, body)
         WHERE (number IN (SELECT number FROM saved)) IS TRUE),
     recorded AS (
         INSERT INTO datad_outcomes (actor, id, key, expires_ms, record)
@@ -79,6 +81,17 @@ const COMMIT: Statement = Statement::write(concat!(
         WHERE is_held IS NULL AND (SELECT true FROM datad_messages WHERE message = taken.message) IS NULL
     UNION ALL SELECT 'length', slot, newest + 1 - (SELECT position FROM datad_messages
         WHERE actor = tail.actor AND id = tail.id AND queue = tail.queue ORDER BY position LIMIT 1) FROM tail WHERE newest > 0",
+)};
+}
+const COMMIT: Statement = Statement::write(commit_sql!());
+/// A call that keeps its state proposes no version for the summary. The stored one then advances, if it is current.
+const COMMIT_WITH_SUMMARY: Statement = Statement::write(commit_sql!(
+    ", $25",
+    ", summary",
+    ", summary, summary_version",
+    ", summary::jsonb, CASE WHEN NOT keeps THEN expected + 1 END",
+    ", summary = CASE WHEN excluded.summary_version IS NULL THEN stored.summary ELSE excluded.summary END,
+    summary_version = CASE WHEN excluded.summary_version IS NOT NULL OR stored.summary_version = stored.version THEN excluded.version END"
 ));
 
 /// A save with rows beside the state.
@@ -87,13 +100,15 @@ pub(super) struct Commit {
     id: StateId,
     expected: u64,
     change: Arc<Change>,
+    summary: SummaryColumns,
     size_bytes: usize,
 }
 
 impl Commit {
-    pub(super) fn new(id: StateId, expected: u64, change: Change) -> Self {
-        let size_bytes = id.id.len() + state_of(&change).map_or(0, <[u8]>::len) + change.row_bytes();
-        Self { id, expected, change: Arc::new(change), size_bytes }
+    pub(super) fn new(id: StateId, expected: u64, change: Change, summary: SummaryColumns) -> Self {
+        let size_bytes =
+            id.id.len() + state_of(&change).map_or(0, <[u8]>::len) + change.row_bytes() + summary.size_bytes();
+        Self { id, expected, change: Arc::new(change), summary, size_bytes }
     }
 }
 
@@ -101,7 +116,10 @@ impl Request for Commit {
     type Reply = WriteReply;
 
     fn statement(&self) -> Statement {
-        COMMIT
+        match self.summary {
+            SummaryColumns::Ignored => COMMIT,
+            SummaryColumns::Written(_) => COMMIT_WITH_SUMMARY,
+        }
     }
 
     fn written_id(&self) -> Option<&StateId> {
@@ -135,12 +153,17 @@ impl Request for Commit {
         parameters.push_array(places.iter().map(|place| bigint(place.rank)));
         parameters.push_array(appended.iter().map(|message| message.id.to_string()));
         parameters.push_array(appended.iter().map(|message| message.delay_ms.map(bigint)));
+        parameters.push_array(appended.iter().map(|message| message.at_ms.map(bigint)));
         parameters.push_array(appended.iter().map(|message| &message.body[..]));
 
         let outcomes = push_owners(parameters, batch, Change::outcomes);
         parameters.push_array(outcomes.iter().map(|(key, _)| *key));
         parameters.push_array(outcomes.iter().map(|(_, outcome)| bigint(outcome.retention_ms)));
         parameters.push_array(outcomes.iter().map(|(_, outcome)| &outcome.record[..]));
+
+        if let SummaryColumns::Written(_) = batch[0].summary {
+            parameters.push_array(batch.iter().map(|call| call.summary.json()));
+        }
     }
 
     fn replies(batch: &[Self], rows: Vec<Row>) -> Result<Vec<WriteReply>, Failure> {

@@ -10,7 +10,7 @@ use super::{
     check_id,
     commit::Commit,
     lookups::{ReadHead, ReadOutcome, stored_message},
-    statements::{Access, Argument, Script, Statement, WITHOUT_WAIT, durable_commit},
+    statements::{Access, Argument, Script, Statement, SummaryColumns, WITHOUT_WAIT, durable_commit},
     values::{number, value},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Makes a statement follow the index that has its order, whatever the statistics say.
-const BY_INDEX: &str = "enable_sort = off";
+pub(super) const BY_INDEX: &str = "enable_sort = off";
 
 /// Skips from one entry of the index to the next distinct one.
 const DUE: Statement = Statement {
@@ -120,7 +120,7 @@ const IDS: Statement = Statement {
 };
 
 impl PostgresStore {
-    async fn query(&self, statement: Statement, arguments: Vec<Argument>) -> Result<Vec<Row>, BoxError> {
+    pub(super) async fn query(&self, statement: Statement, arguments: Vec<Argument>) -> Result<Vec<Row>, BoxError> {
         Ok(self.ready().await?.queries.call_repeatable(Script { statement, arguments }).await?)
     }
 
@@ -140,7 +140,7 @@ impl MessageStore for PostgresStore {
     }
 
     async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
-        let commit = Commit::new(id.clone(), expected, change.clone());
+        let commit = Commit::new(id.clone(), expected, change.clone(), SummaryColumns::Ignored);
         self.write(id, expected, commit, |batchers| &batchers.commits).await
     }
 
@@ -223,6 +223,10 @@ impl MessageStore for PostgresStore {
     async fn discard_many(&self, id: &StateId, limit: usize) -> Result<usize, BoxError> {
         let arguments = vec![Argument::text(id.actor), Argument::text(&id.id), Argument::number(limit)];
         Ok(self.ready().await?.updates.call(Script { statement: DISCARD_MANY, arguments }).await?.len())
+    }
+
+    fn has_dates(&self) -> bool {
+        true
     }
 
     async fn now_ms(&self) -> Result<Option<u64>, BoxError> {

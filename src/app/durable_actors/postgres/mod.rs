@@ -25,6 +25,8 @@ mod session;
 mod settings;
 mod standby;
 mod statements;
+mod summaries;
+mod summary_columns;
 mod tables;
 mod tls;
 mod values;
@@ -58,11 +60,12 @@ use self::{
     standby::StandbyWaits,
     statements::{
         CreateTable, FIRST_READ_TIMEOUT, FindTable, Identify, Read, ReadReply, Request, STATEMENT_TIMEOUT, Script,
-        Write, WriteReply,
+        SummaryColumns, Write, WriteReply,
     },
+    summary_columns::ReplaceSummary,
     tables::MessageTables,
 };
-use super::store::{Committed, MessageStore, OldestSnapshot, SaveError, StateId, Store, Stored};
+use super::store::{Committed, MessageStore, OldestSnapshot, SaveError, StateId, Store, Stored, SummaryStore};
 use crate::provider::BoxError;
 
 /// Larger batches are hardly cheaper for each row, and a failure affects more calls.
@@ -94,6 +97,9 @@ struct Database {
 struct Batchers {
     writes: BatcherPair<Write>,
     commits: BatcherPair<Commit>,
+    writes_with_summaries: BatcherPair<Write>,
+    commits_with_summaries: BatcherPair<Commit>,
+    summaries: BatcherPair<ReplaceSummary>,
     attempts: BatcherPair<Rewrite>,
     reads: BatcherPair<Read>,
     heads: BatcherPair<ReadHead>,
@@ -213,7 +219,7 @@ impl PostgresStore {
     }
 
     async fn write_state(&self, id: &StateId, expected: u64, state: Option<Bytes>) -> Result<u64, SaveError> {
-        let write = Write { id: id.clone(), expected, state };
+        let write = Write { id: id.clone(), expected, state, summary: SummaryColumns::Ignored };
         Ok(self.write(id, expected, write, |batchers| &batchers.writes).await?.version)
     }
 
@@ -287,6 +293,10 @@ impl Store for PostgresStore {
         Some(self)
     }
 
+    fn summaries(&self) -> Option<&dyn SummaryStore> {
+        Some(self)
+    }
+
     async fn identity(&self) -> Result<Option<String>, BoxError> {
         const CANNOT_TELL: [SqlState; 3] =
             [SqlState::INSUFFICIENT_PRIVILEGE, SqlState::UNDEFINED_FUNCTION, SqlState::FEATURE_NOT_SUPPORTED];
@@ -324,6 +334,9 @@ impl Batchers {
         Self {
             writes: BatcherPair::start(&writes),
             commits: BatcherPair::start(&writes),
+            writes_with_summaries: BatcherPair::start(&writes),
+            commits_with_summaries: BatcherPair::start(&writes),
+            summaries: BatcherPair::start(&writes),
             attempts: BatcherPair::start(&writes),
             reads: BatcherPair::start(&reads),
             heads: BatcherPair::start(&reads),

@@ -61,7 +61,10 @@ pub(super) fn take_batch<R: Request>(queue: &mut VecDeque<QueuedCall<R>>, rows_m
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::durable_actors::{postgres::statements::Write, store::StateId};
+    use crate::app::durable_actors::{
+        postgres::statements::{SummaryColumns, Write},
+        store::StateId,
+    };
 
     /// Returns the positions of the writes in each batch. A write is an id and a size. The caller of the id `gone` has left.
     fn batches(writes: &[(&str, usize)], rows_max: usize) -> Vec<Vec<u64>> {
@@ -73,7 +76,12 @@ mod tests {
                 callers.push(caller);
             }
             let id = StateId { actor: "a", id: id.to_owned() };
-            let request = Write { id, expected: position, state: Some(vec![0; size_bytes].into()) };
+            let request = Write {
+                id,
+                expected: position,
+                state: Some(vec![0; size_bytes].into()),
+                summary: SummaryColumns::Ignored,
+            };
             queue.push_back(QueuedCall { request, reply });
         }
         let mut batches = Vec::new();

@@ -5,7 +5,7 @@
 //! The table is accessed only by correlated subqueries and `ON CONFLICT`, never by a join. That leaves the planner no choice but
 //! one index lookup for each row, whatever its statistics say.
 
-use std::{borrow::Cow, time::Duration};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use deadpool_postgres::tokio_postgres::Row;
@@ -73,18 +73,29 @@ const IDENTIFY: Statement = Statement::read(
 ///
 /// An existing row passes the filter only once it is locked, so the insert neither waits for it nor revives it after a `DELETE`. The
 /// statement needs the rights to insert and to update even if no row passes, which hosts rely on when they probe the store.
-const WRITE: Statement = Statement::write(concat!(
-    "INSERT INTO datad_actors AS stored (actor, id, version, state)
-    SELECT actor, id, expected + 1, state FROM unnest($1, $2, $3, $4) AS call (actor, id, expected, state)
-    WHERE (SELECT set_config('lock_timeout', '50', true) || ",
-    durable_commit!(),
-    ") IS NOT NULL AND CASE WHEN expected = 0
-        THEN (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id) IS NULL
-        ELSE (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id AND version = expected
-            FOR NO KEY UPDATE SKIP LOCKED) END
-    ON CONFLICT (actor, id) DO UPDATE SET version = excluded.version, state = excluded.state
-        WHERE stored.version = excluded.version - 1
-    RETURNING actor::text, id::text",
+macro_rules! write_sql {
+    ($($argument:literal, $name:literal, $columns:literal, $values:literal, $assignments:literal)?) => {
+        concat!(
+            "INSERT INTO datad_actors AS stored (actor, id, version, state", $($columns,)? ")
+            SELECT actor, id, expected + 1, state", $($values,)? "
+            FROM unnest($1, $2, $3, $4", $($argument,)? ") AS call (actor, id, expected, state", $($name,)? ")
+            WHERE (SELECT set_config('lock_timeout', '50', true) || ", durable_commit!(), ") IS NOT NULL AND CASE WHEN expected = 0
+                THEN (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id) IS NULL
+                ELSE (SELECT true FROM datad_actors WHERE actor = call.actor AND id = call.id AND version = expected
+                    FOR NO KEY UPDATE SKIP LOCKED) END
+            ON CONFLICT (actor, id) DO UPDATE SET version = excluded.version, state = excluded.state", $($assignments,)? "
+                WHERE stored.version = excluded.version - 1
+            RETURNING actor::text, id::text",
+        )
+    };
+}
+const WRITE: Statement = Statement::write(write_sql!());
+const WRITE_WITH_SUMMARY: Statement = Statement::write(write_sql!(
+    ", $5",
+    ", summary",
+    ", summary, summary_version",
+    ", summary::jsonb, expected + 1",
+    ", summary = excluded.summary, summary_version = excluded.version"
 ));
 
 /// The limit keeps the planner from turning the subquery into a join.
@@ -184,12 +195,33 @@ pub(super) fn reply_timeout(statement_timeout: Duration, size_bytes: usize) -> D
     statement_timeout + statement_timeout / 5 + Duration::from_secs((size_bytes >> 20) as u64)
 }
 
+/// What a write does with the columns of the summary. All writes of a batch have the same variant.
+#[derive(Clone)]
+pub(super) enum SummaryColumns {
+    /// They need not exist.
+    Ignored,
+    /// With the JSON for a new state.
+    Written(Option<Arc<str>>),
+}
+
+impl SummaryColumns {
+    pub(super) fn json(&self) -> Option<&str> {
+        let Self::Written(json) = self else { return None };
+        json.as_deref()
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.json().map_or(0, str::len)
+    }
+}
+
 /// A save or a deletion.
 #[derive(Clone)]
 pub(super) struct Write {
     pub(super) id: StateId,
     pub(super) expected: u64,
     pub(super) state: Option<Bytes>,
+    pub(super) summary: SummaryColumns,
 }
 
 #[derive(Clone)]
@@ -206,7 +238,10 @@ impl Request for Write {
     type Reply = WriteReply;
 
     fn statement(&self) -> Statement {
-        WRITE
+        match self.summary {
+            SummaryColumns::Ignored => WRITE,
+            SummaryColumns::Written(_) => WRITE_WITH_SUMMARY,
+        }
     }
 
     fn written_id(&self) -> Option<&StateId> {
@@ -214,7 +249,7 @@ impl Request for Write {
     }
 
     fn size_bytes(&self) -> usize {
-        self.id.id.len() + self.state.as_ref().map_or(0, Bytes::len)
+        self.id.id.len() + self.state.as_ref().map_or(0, Bytes::len) + self.summary.size_bytes()
     }
 
     fn bind<'a>(batch: &'a [Self], parameters: &mut Parameters<'a>) {
@@ -222,6 +257,9 @@ impl Request for Write {
         parameters.push_array(batch.iter().map(|write| write.id.id.as_str()));
         parameters.push_array(batch.iter().map(|write| write.expected.cast_signed()));
         parameters.push_array(batch.iter().map(|write| write.state.as_deref()));
+        if let SummaryColumns::Written(_) = batch[0].summary {
+            parameters.push_array(batch.iter().map(|write| write.summary.json()));
+        }
     }
 
     fn replies(batch: &[Self], rows: Vec<Row>) -> Result<Vec<WriteReply>, Failure> {

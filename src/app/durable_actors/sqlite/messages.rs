@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rusqlite::{Connection, OptionalExtension, Row, Transaction};
+use rusqlite::{Connection, OptionalExtension, Row};
 
 use super::{SqliteStore, write_state};
 use crate::{
@@ -28,6 +28,37 @@ const NEXT_TYPE: &str = "SELECT actor, due_ms, created_ms FROM datad_messages IN
     WHERE actor >= ?1 ORDER BY actor, due_ms LIMIT 1";
 const REWRITE: &str = "UPDATE datad_messages SET failures = ?4, error = ?5, due_ms = ?6 WHERE message = ?1 AND failures = ?2 AND error IS ?3";
 
+/// Writes the actor's own row. Returns `None` for a conflict.
+type WriteRow<T> = fn(&Connection, &StateId, u64, &Change) -> rusqlite::Result<Option<T>>;
+
+impl SqliteStore {
+    pub(super) async fn commit_with<T: Send + 'static>(
+        &self,
+        id: &StateId,
+        expected: u64,
+        change: &Change,
+        write_row: WriteRow<T>,
+    ) -> Result<(Committed, T), SaveError> {
+        let state_bytes = if let StateChange::Save(state) = change.state() { state.len() } else { 0 };
+        let size_bytes = state_bytes + change.row_bytes() + change.summary().map_or(0, |json| json.len());
+        let id = id.clone();
+        let change = change.clone();
+        let commit = self.write(size_bytes, move |transaction| {
+            if !change.concerns_rows() {
+                return Ok(write_row(transaction, &id, expected, &change)?.map(|written| (Vec::new(), written)));
+            }
+            // The savepoint undoes a partial save, because the transaction also has those of other actors.
+            let save = transaction.savepoint()?;
+            let Some(written) = write_row(&save, &id, expected, &change)? else { return Ok(None) };
+            let Some(lengths) = write_rows(&save, &id, &change)? else { return Ok(None) };
+            save.commit()?;
+            Ok(Some((lengths, written)))
+        });
+        let (lengths, written) = commit.await?.ok_or(SaveError::Conflict)?;
+        Ok((Committed { lengths, version: expected + 1 }, written))
+    }
+}
+
 #[async_trait]
 impl MessageStore for SqliteStore {
     async fn prepare(&self) -> Result<MessageSupport, BoxError> {
@@ -35,12 +66,10 @@ impl MessageStore for SqliteStore {
     }
 
     async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
-        let state_bytes = if let StateChange::Save(state) = change.state() { state.len() } else { 0 };
-        let id = id.clone();
-        let change = change.clone();
-        let size_bytes = state_bytes + change.row_bytes();
-        let lengths = self.write(size_bytes, move |transaction| commit(transaction, &id, expected, &change)).await?;
-        Ok(Committed { lengths: lengths.ok_or(SaveError::Conflict)?, version: expected + 1 })
+        let write = |connection: &Connection, id: &StateId, expected, change: &Change| {
+            Ok(write_state(connection, id, expected, change.state())?.then_some(()))
+        };
+        Ok(self.commit_with(id, expected, change, write).await?.0)
     }
 
     async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError> {
@@ -131,6 +160,10 @@ impl MessageStore for SqliteStore {
         Ok(self.write(0, move |transaction| transaction.execute(&sql, values)).await?)
     }
 
+    fn has_dates(&self) -> bool {
+        true
+    }
+
     async fn now_ms(&self) -> Result<Option<u64>, BoxError> {
         self.read(|connection| Ok(Some(now_ms(connection)?.try_into()?))).await
     }
@@ -197,17 +230,8 @@ fn overdue_types(connection: &Connection) -> Result<Vec<(String, u64)>, BoxError
     }
 }
 
-/// Returns `None` for a conflict. The savepoint undoes a partial save, because the transaction also has those of other actors.
-fn commit(
-    transaction: &mut Transaction<'_>,
-    id: &StateId,
-    expected: u64,
-    change: &Change,
-) -> rusqlite::Result<Option<Vec<u64>>> {
-    let save = transaction.savepoint()?;
-    if !write_state(&save, id, expected, change.state())? {
-        return Ok(None);
-    }
+/// Writes the messages, timers and outcomes of `change`. Returns `None` for a conflict.
+fn write_rows(save: &Connection, id: &StateId, change: &Change) -> rusqlite::Result<Option<Vec<u64>>> {
     for message in change.consumed() {
         if save.prepare_cached("DELETE FROM datad_messages WHERE message = ?1")?.execute([message.to_string()])? == 0 {
             return Ok(None);
@@ -219,12 +243,12 @@ fn commit(
     for queue in change.cancelled() {
         save.prepare_cached(&format!("DELETE {IN_QUEUE}"))?.execute((id.actor, &id.id, queue))?;
     }
-    let now_ms = now_ms(&save)?;
+    let now_ms = now_ms(save)?;
     let mut lengths = Vec::new();
     for message in change.appended() {
         let QueueId { actor, id, name } = &message.queue;
-        let (oldest, next) = positions(&save, &message.queue)?;
-        let due_ms = message.delay_ms.map_or(0, |delay_ms| now_ms + delay_ms.cast_signed());
+        let (oldest, next) = positions(save, &message.queue)?;
+        let due_ms = message.due_ms(now_ms.cast_unsigned()).cast_signed();
         let values = (actor, id, name, next, message.id.to_string(), now_ms, due_ms, &message.body[..]);
         save.prepare_cached(APPEND)?.execute(values)?;
         lengths.push(next.abs_diff(oldest) + 1);
@@ -233,7 +257,6 @@ fn commit(
         let values = (id.actor, &id.id, key, now_ms + outcome.retention_ms.cast_signed(), &outcome.record[..]);
         save.prepare_cached("INSERT OR REPLACE INTO datad_outcomes VALUES (?1, ?2, ?3, ?4, ?5)")?.execute(values)?;
     }
-    save.commit()?;
     Ok(Some(lengths))
 }
 

@@ -4,6 +4,7 @@
 //! during a commit share the next one.
 
 mod messages;
+mod summaries;
 
 use std::{
     any::Any,
@@ -19,7 +20,7 @@ use futures::{FutureExt, future::BoxFuture};
 use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, TransactionBehavior};
 use tokio::sync::{mpsc, oneshot};
 
-use super::store::{MessageStore, SaveError, StateId, Store, Stored};
+use super::store::{MessageStore, SaveError, StateId, Store, Stored, SummaryStore};
 use crate::{core::app::change::StateChange, provider::BoxError};
 
 /// Marks the file as ours. It is "dtad" in ASCII.
@@ -56,8 +57,7 @@ const CREATE_MESSAGES: &str = "
 const ADVANCE: &str = "UPDATE datad_actors SET version = ?3 + 1 WHERE actor = ?1 AND id = ?2 AND version = ?3";
 const LOAD: &str = "SELECT version, state FROM datad_actors WHERE actor = ?1 AND id = ?2";
 const VERSION: &str = "SELECT version, NULL FROM datad_actors WHERE actor = ?1 AND id = ?2";
-const INSERT: &str =
-    "INSERT INTO datad_actors (actor, id, version, state) VALUES (?1, ?2, ?3 + 1, ?4) ON CONFLICT DO NOTHING";
+const INSERT: &str = "INSERT INTO datad_actors (actor, id, version, state) VALUES (?1, ?2, ?3 + 1, ?4) ON CONFLICT (actor, id) DO NOTHING";
 const UPDATE: &str =
     "UPDATE datad_actors SET version = ?3 + 1, state = ?4 WHERE actor = ?1 AND id = ?2 AND version = ?3";
 
@@ -76,6 +76,13 @@ type ReadCall = Box<dyn FnOnce(&Connection) + Send>;
 type WriteResult = Box<dyn Any + Send>;
 type WriteOperation = Box<dyn FnOnce(&mut Transaction<'_>) -> rusqlite::Result<WriteResult> + Send>;
 
+/// Whose file a store uses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FileOwner {
+    Store,
+    Application,
+}
+
 struct OpenedFile {
     path: PathBuf,
     identity: String,
@@ -93,15 +100,25 @@ impl SqliteStore {
     /// # Errors
     /// The file cannot be created or written, is no SQLite database, or is the database of something else.
     pub async fn open(path: impl AsRef<Path>) -> anyhow::Result<Self> {
-        Self::open_in_background(path.as_ref().to_owned()).await
+        Self::open_in_background(path.as_ref().to_owned(), FileOwner::Store).await
     }
 
-    fn open_in_background(path: PathBuf) -> BoxFuture<'static, anyhow::Result<Self>> {
-        let open = move || Self::start(&path).with_context(|| format!("cannot open the store {}", path.display()));
+    /// Like [`open`](Self::open), for a file that may have your own tables. It adds tables whose names start with `datad_`, and turns on
+    /// the write-ahead log. It leaves `application_id` and `user_version` alone.
+    ///
+    /// # Errors
+    /// The file cannot be created or written, or is no SQLite database.
+    pub async fn open_application_file(path: impl AsRef<Path>) -> anyhow::Result<Self> {
+        Self::open_in_background(path.as_ref().to_owned(), FileOwner::Application).await
+    }
+
+    fn open_in_background(path: PathBuf, owner: FileOwner) -> BoxFuture<'static, anyhow::Result<Self>> {
+        let open =
+            move || Self::start(&path, owner).with_context(|| format!("cannot open the store {}", path.display()));
         async move { tokio::task::spawn_blocking(open).await? }.boxed()
     }
 
-    fn start(path: &Path) -> anyhow::Result<Self> {
+    fn start(path: &Path, owner: FileOwner) -> anyhow::Result<Self> {
         ensure!(!path.is_dir(), "it is a folder; name a file");
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             ensure!(folder.is_dir(), "its folder does not exist; create that first");
@@ -110,7 +127,7 @@ impl SqliteStore {
         #[cfg(unix)]
         create_private(path)?;
         let mut writer = connect(path)?;
-        prepare_file(&mut writer)?;
+        prepare_file(&mut writer, owner)?;
         ensure!(!is_read_only(&mut writer)?, "it is read-only; check its permissions");
         writer.execute_batch(CREATE_MESSAGES)?;
         let random: String = writer.query_row("SELECT identity FROM datad_identity", (), |row| row.get(0))?;
@@ -212,6 +229,10 @@ impl Store for SqliteStore {
         Some(self)
     }
 
+    fn summaries(&self) -> Option<&dyn SummaryStore> {
+        Some(self)
+    }
+
     async fn swap_heartbeat(&self, id: &StateId, record: Bytes) -> Result<Option<Bytes>, BoxError> {
         let former = self.load(id).await?;
         match self.save(id, former.version, record).await {
@@ -256,14 +277,16 @@ fn wait_for_lock(retries: i32) -> bool {
     retries < LOCK_RETRIES_MAX
 }
 
-/// Creates the tables in an empty database, and turns on the write-ahead log. A foreign database stays unchanged.
-fn prepare_file(connection: &mut Connection) -> anyhow::Result<()> {
-    if is_empty(connection)? {
+/// Creates the tables if necessary, and turns on the write-ahead log. A database that is refused stays unchanged.
+fn prepare_file(connection: &mut Connection, owner: FileOwner) -> anyhow::Result<()> {
+    if needs_tables(connection, owner)? {
         let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
         // Another process may have been first.
-        if is_empty(&transaction)? {
+        if needs_tables(&transaction, owner)? {
             transaction.execute_batch(CREATE)?;
-            transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
+            if owner == FileOwner::Store {
+                transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
+            }
         }
         transaction.commit()?;
     }
@@ -289,13 +312,19 @@ fn is_read_only(connection: &mut Connection) -> rusqlite::Result<bool> {
     Ok(written.is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::ReadOnly)))
 }
 
-/// Returns whether the database is new, and fails if it is neither new nor ours.
-fn is_empty(connection: &Connection) -> anyhow::Result<bool> {
-    const CONTENTS: &str = "SELECT application_id, (SELECT count(*) FROM sqlite_schema) FROM pragma_application_id";
-    let (application, objects): (i32, i64) = connection.query_row(CONTENTS, (), |row| row.try_into())?;
+/// Fails if the store expects a file of its own, and this one is neither new nor that of a store.
+fn needs_tables(connection: &Connection, owner: FileOwner) -> anyhow::Result<bool> {
+    const CONTENTS: &str = "SELECT application_id, (SELECT count(*) FROM sqlite_schema),
+        EXISTS (SELECT 1 FROM sqlite_schema WHERE name IN ('datad_actors', 'datad_identity')) FROM pragma_application_id";
+    let (application, objects, has_tables): (i32, i64, bool) =
+        connection.query_row(CONTENTS, (), |row| row.try_into())?;
     let is_empty = application == 0 && objects == 0;
-    ensure!(is_empty || application == APPLICATION_ID, "it is another application's database; name a new file");
-    Ok(is_empty)
+    ensure!(
+        is_empty || application == APPLICATION_ID || owner == FileOwner::Application,
+        "it is another application's database; name a new file, or use SqliteStore::open_application_file"
+    );
+    // Tables that have disappeared must not look like empty states.
+    Ok(!has_tables && application != APPLICATION_ID)
 }
 
 /// Returns what distinguishes the file from a copy of it. The path would differ between containers that share the file.

@@ -172,7 +172,7 @@ impl Instance {
     }
 
     fn change(&self, event: Event, rng: &mut StdRng) -> Change {
-        let message = |queue, id| NewMessage { queue, id, delay_ms: None, body: "".into() };
+        let message = |queue, id| NewMessage { queue, id, delay_ms: None, at_ms: None, body: "".into() };
         let mut change = Change::default();
         match event {
             Event::Sent(id) => change.sent.push(message(queue(1 - self.actor, PEER), id)),
