@@ -8,19 +8,21 @@
 
 mod room;
 
+use std::time::Duration;
+
 use anyhow::Context;
 use axum::{
     Json, Router,
     extract::{Query, State},
     http::StatusCode,
     response::{
-        Html, Sse,
+        Html, IntoResponse, Sse,
         sse::{Event, KeepAlive},
     },
     routing::{get, post},
 };
 use datad_gossip::{CallError, Client, Node, durable_actors::SqliteStore};
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use serde::Deserialize;
 use tokio::{
     net::TcpListener,
@@ -28,7 +30,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::room::{Bot, Room, TooLong};
+use self::room::{Bot, Room};
+
+/// The page reconnects if it misses three of these.
+const ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 struct Chat {
@@ -80,24 +85,23 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn events(
-    State(chat): State<Chat>,
-    Query(user): Query<User>,
-) -> Sse<impl Stream<Item = Result<Event, axum::Error>>> {
+async fn events(State(chat): State<Chat>, Query(user): Query<User>) -> impl IntoResponse {
     let events = Room::at(&chat.client, &()).watch().map(move |item| match item {
-        Ok(room) => Event::default().json_data(room.view_for(&user.name)),
+        Ok(room) => Event::default().json_data(room.lines_for(&user.name)),
         Err(_) => Ok(Event::default().event("stale").data("stale")),
     });
-    Sse::new(events.take_until(chat.stopping.cancelled_owned())).keep_alive(KeepAlive::default())
+    // The default is a comment, which a page cannot see.
+    let alive = KeepAlive::new().interval(ALIVE_INTERVAL).event(Event::default().event("alive").data("alive"));
+    let events = Sse::new(events.take_until(chat.stopping.cancelled_owned())).keep_alive(alive);
+    // Without this header, nginx holds the events back until its buffer is full.
+    ([("x-accel-buffering", "no")], events)
 }
 
 async fn add_post(State(chat): State<Chat>, Json(post): Json<Post>) -> Result<(), (StatusCode, String)> {
     let posted = Room::at(&chat.client, &()).post(post.name, post.text).once(post.key).await;
     posted.map_err(|error| match error {
-        CallError::Refused(TooLong { bytes_max }) => {
-            (StatusCode::PAYLOAD_TOO_LARGE, format!("a name and its text may have {bytes_max} bytes"))
-        }
+        CallError::Refused(refusal) => (StatusCode::UNPROCESSABLE_ENTITY, refusal.to_string()),
         CallError::NotApplied(_) | CallError::Unknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "try again".to_owned()),
-        _ => (StatusCode::INTERNAL_SERVER_ERROR, "the post has failed".to_owned()),
+        _ => (StatusCode::INTERNAL_SERVER_ERROR, "The post has failed.".to_owned()),
     })
 }

@@ -17,8 +17,8 @@ pub(crate) struct Room {
     last_number: u64,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-struct Line {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Line {
     number: u64,
     author: String,
     text: String,
@@ -26,17 +26,12 @@ struct Line {
     recipient: Option<String>,
 }
 
-/// What one user sees of a line.
-#[derive(Serialize)]
-pub(crate) struct LineView {
-    author: String,
-    text: String,
-    is_private: bool,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TooLong {
-    pub(crate) bytes_max: usize,
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("A name and its text may have {TEXT_BYTES_MAX} bytes.")]
+    TooLong,
+    #[error("The only command is /tell NAME TEXT.")]
+    UnknownCommand,
 }
 
 #[durable(name = "room", id = ())]
@@ -46,13 +41,16 @@ impl Room {
         context: &Context,
         author: String,
         text: String,
-    ) -> anyhow::Result<Result<(), TooLong>> {
+    ) -> anyhow::Result<Result<(), Refusal>> {
         if author.len() + text.len() > TEXT_BYTES_MAX {
-            return Ok(Err(TooLong { bytes_max: TEXT_BYTES_MAX }));
+            return Ok(Err(Refusal::TooLong));
         }
-        match text.strip_prefix("/tell ").and_then(|rest| rest.split_once(' ')) {
+        let text = text.trim();
+        match parse_tell(text) {
             Some((recipient, secret)) => self.add(author, secret.to_owned(), Some(recipient.to_owned())),
-            None => self.add(author, text.clone(), None),
+            // A mistyped command must not make a secret public.
+            None if text.starts_with('/') => return Ok(Err(Refusal::UnknownCommand)),
+            None => self.add(author, text.to_owned(), None),
         }
         if let Some(question) = text.strip_prefix("@bot ") {
             self.add(BOT.to_owned(), String::new(), None);
@@ -71,15 +69,10 @@ impl Room {
 
 impl Room {
     /// Returns the lines that `user` may read.
-    pub(crate) fn view_for(&self, user: &str) -> Vec<LineView> {
+    pub(crate) fn lines_for(&self, user: &str) -> Vec<&Line> {
         let is_visible =
             |line: &&Line| line.author == user || line.recipient.as_deref().is_none_or(|name| name == user);
-        let view = |line: &Line| LineView {
-            author: line.author.clone(),
-            text: line.text.clone(),
-            is_private: line.recipient.is_some(),
-        };
-        self.lines.iter().filter(is_visible).map(view).collect()
+        self.lines.iter().filter(is_visible).collect()
     }
 
     fn add(&mut self, author: String, text: String, recipient: Option<String>) {
@@ -89,6 +82,13 @@ impl Room {
             self.lines.pop_front();
         }
     }
+}
+
+/// Returns the name and the text of `/tell NAME TEXT`.
+fn parse_tell(text: &str) -> Option<(&str, &str)> {
+    let (command, rest) = text.split_once(char::is_whitespace)?;
+    let (recipient, secret) = rest.trim_start().split_once(char::is_whitespace)?;
+    command.eq_ignore_ascii_case("/tell").then_some((recipient, secret.trim_start()))
 }
 
 /// Writes the line whose number is its id. It stands for a language model, and only turns the question around.

@@ -1,4 +1,4 @@
-//! The chat example in a real browser, as three processes on one SQLite file.
+//! The chat example in a real browser, as processes on one SQLite file.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,7 +13,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::harness::{Browser, DEADLINE};
+use super::harness::{Browser, DEADLINE, Nginx};
 
 struct Chat {
     file: PathBuf,
@@ -24,10 +24,10 @@ struct Chat {
 }
 
 impl Chat {
-    async fn start(folder: &Path) -> Self {
+    async fn start(folder: &Path, processes: usize) -> Self {
         let key = ClusterKey::generate().to_text();
         let mut chat = Self { file: folder.join("chat.db"), key, addresses: Vec::new(), children: Vec::new() };
-        for number in 0..3 {
+        for number in 0..processes {
             let (child, addresses) = chat.spawn(number, "127.0.0.1:0", "127.0.0.1:0").await;
             chat.children.push(child);
             chat.addresses.push(addresses);
@@ -53,10 +53,13 @@ impl Chat {
         (child, (http.to_owned(), node.trim_end_matches(')').to_owned()))
     }
 
+    fn signal(&self, number: usize, signal: Signal) {
+        kill_process(Pid::from_raw(self.children[number].id().unwrap().try_into().unwrap()).unwrap(), signal).unwrap();
+    }
+
     async fn stop(&mut self, number: usize, signal: Signal) {
-        let child = &mut self.children[number];
-        kill_process(Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap(), signal).unwrap();
-        let status = timeout(DEADLINE, child.wait()).await.expect("its streams end").unwrap();
+        self.signal(number, signal);
+        let status = timeout(DEADLINE, self.children[number].wait()).await.expect("its streams end").unwrap();
         assert_eq!(status.success(), signal == Signal::TERM);
     }
 
@@ -80,7 +83,7 @@ async fn say(tab: &mut Browser, text: &str) {
 #[tokio::test]
 async fn two_tabs_keep_up_through_a_rolling_restart_and_a_kill() {
     let folder = tempfile::tempdir().unwrap();
-    let mut chat = Chat::start(folder.path()).await;
+    let mut chat = Chat::start(folder.path(), 3).await;
     let (mut ann, mut bob) = tokio::join!(chat.open(0, "ann"), chat.open(1, "bob"));
     say(&mut ann, "/tell carl the secret").await;
     say(&mut ann, "<i>hello</i>").await;
@@ -97,8 +100,55 @@ async fn two_tabs_keep_up_through_a_rolling_restart_and_a_kill() {
         chat.restart(number).await;
         let expected = [format!("Backwards: one two three four {round}"), format!("during {round}")];
         for tab in [&mut ann, &mut bob] {
-            let page = tab.until_shown(&[&expected[0], &expected[1]]).await;
+            tab.until_text("lines", &expected[1]).await;
+            tab.until("!sessionStorage.unsent.includes('key')").await;
+            let page = tab.until_shown(&[&expected[0]]).await;
             assert!(expected.iter().all(|text| page.matches(text).count() == 1), "{page}");
         }
     }
+}
+
+#[tokio::test]
+async fn behind_nginx_a_guest_loses_no_line_and_leaks_no_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut chat = Chat::start(folder.path(), 1).await;
+    let nginx = Nginx::before(&chat.addresses[0].0).await;
+    let mut guest = Browser::open(&format!("http://127.0.0.1:{}/", nginx.port)).await;
+    guest.until_text("status", "live").await;
+    for text in ["/Tell bob secret-1", " /tell\tbob  secret-2", "/tel bob secret-3", "/tell secret-4"] {
+        say(&mut guest, text).await;
+    }
+    guest.until_text("refusal", "“/tell secret-4”. The only command is").await;
+    guest.until_text("lines", "to bob: secret-2").await;
+
+    guest.run("getSelection().selectAllChildren(lines.firstChild)").await;
+    guest.run("fetch('posts', { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify({ key: 'k', name: 'ann', text: 'hello' }) })").await;
+    guest.until_text("lines", "hello").await;
+    guest.until("getSelection().toString().endsWith('secret-1')").await;
+
+    chat.signal(0, Signal::STOP);
+    guest.until_text("status", "reconnecting").await;
+    chat.stop(0, Signal::KILL).await;
+    say(&mut guest, "while it is down").await;
+    guest.until_text("unsent", "not sent yet: while it is down").await;
+    guest.reload().await;
+    guest.until_shown(&["502 Bad Gateway"]).await;
+    chat.restart(0).await;
+    guest.reload().await;
+    guest.until("lines.innerText.includes('while it is down') && !document.getElementById('unsent').innerText").await;
+    let text = guest.text().await;
+    assert!(text.matches("while it is down").count() == 1 && text.contains("secret-1"), "{text}");
+
+    for number in 0..40 {
+        say(&mut guest, &format!("line {number}")).await;
+    }
+    guest.until_text("lines", "line 39").await;
+    guest.go(&format!("http://127.0.0.1:{}/?name=carl", nginx.port)).await;
+    guest.until_text("name", "carl").await;
+    guest.until_text("lines", "line 39").await;
+    assert!(!guest.text().await.contains("secret-"));
+    guest.until_in_view("#lines > :last-child").await;
+    guest.until_in_view("#text").await;
+    guest.prefer_dark().await;
+    guest.until("getComputedStyle(document.documentElement).color == 'rgb(255, 255, 255)'").await;
 }

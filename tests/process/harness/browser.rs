@@ -86,6 +86,51 @@ impl Browser {
         self.ask("Runtime.evaluate", json!({ "expression": script })).await;
     }
 
+    /// Waits until an expression is true in the page.
+    pub(crate) async fn until(&mut self, condition: &str) {
+        let question = json!({ "expression": format!("Boolean({condition})") });
+        let holds = async {
+            while self.ask("Runtime.evaluate", question.clone()).await["result"]["value"] != true {
+                tokio::time::sleep(STEP).await;
+            }
+        };
+        if tokio::time::timeout(DEADLINE, holds).await.is_err() {
+            panic!("not within {DEADLINE:?}: {condition} in {}", self.text().await);
+        }
+    }
+
+    /// Waits until the element with this id is displayed, and has this text.
+    pub(crate) async fn until_text(&mut self, id: &str, text: &str) {
+        self.until(&format!(
+            "(it => it.checkVisibility() && it.innerText.includes({text:?}))(document.getElementById({id:?}))"
+        ))
+        .await;
+    }
+
+    /// Waits until the element of this selector is within the window, and not covered.
+    pub(crate) async fn until_in_view(&mut self, selector: &str) {
+        let hits = "it => { const { x, y, height } = it.getBoundingClientRect(); \
+            return it.contains(document.elementFromPoint(x + 2, y + height / 2)); }";
+        self.until(&format!("({hits})(document.querySelector({selector:?}))")).await;
+    }
+
+    /// Returns the text that the page displays.
+    pub(crate) async fn text(&mut self) -> String {
+        let answer = self.ask("Runtime.evaluate", json!({ "expression": "document.body.innerText" })).await;
+        answer["result"]["value"].as_str().unwrap_or_default().to_owned()
+    }
+
+    /// Reloads the page, and waits until the former one has gone.
+    pub(crate) async fn reload(&mut self) {
+        self.run("window.isFormer = true; location.reload()").await;
+        self.until("!window.isFormer").await;
+    }
+
+    pub(crate) async fn prefer_dark(&mut self) {
+        let features = [json!({ "name": "prefers-color-scheme", "value": "dark" })];
+        self.ask("Emulation.setEmulatedMedia", json!({ "features": features })).await;
+    }
+
     /// What its scripts have made of the page by now. This runs no script itself.
     async fn page(&mut self) -> String {
         let document = self.ask("DOM.getDocument", json!({ "depth": 0 })).await;

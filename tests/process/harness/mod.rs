@@ -16,6 +16,7 @@ mod http;
 mod large;
 mod load;
 mod network;
+mod nginx;
 mod node;
 mod ports;
 mod tls;
@@ -38,6 +39,7 @@ pub(crate) use self::{
     large::object_path,
     load::Load,
     network::{Network, PORT},
+    nginx::Nginx,
     node::{Serve, command},
     ports::port,
     tls::Tls,
