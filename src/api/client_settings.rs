@@ -3,15 +3,83 @@
 use super::mirrors::Mirror;
 use crate::provider::STALE_PREFIX;
 
+/// Most clients have one default source. Of the mirrors of a kind, that is the one named after it, or else the first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rank {
+    Default,
+    Further,
+}
+
 impl Mirror {
     /// Returns the commands or file contents that point clients at this mirror. `cluster` is the URL that they reach
     /// the cluster at.
     #[must_use]
     pub fn client_settings(&self, cluster: &str) -> String {
+        self.settings_as(Rank::Default, cluster)
+    }
+
+    /// Gives each mirror settings that can be used together with all others. They have its public URL, or else `cluster`.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn add_settings(mirrors: &mut [Self], cluster: &str) {
+        for place in 0..mirrors.len() {
+            let mirror = &mirrors[place];
+            let of_kind = mirrors.iter().filter(|other| other.kind == mirror.kind);
+            let default = of_kind.min_by_key(|other| other.name != other.kind);
+            let rank = if default == Some(mirror) { Rank::Default } else { Rank::Further };
+            mirrors[place].settings = Some(mirror.settings_as(rank, mirror.public_url.as_deref().unwrap_or(cluster)));
+        }
+    }
+
+    fn settings_as(&self, rank: Rank, cluster: &str) -> String {
         let cluster = cluster.trim_end_matches('/');
         let host = cluster.split_once("://").map_or(cluster, |(_, host)| host);
-        let recipe = recipe(self, cluster, host);
-        if self.requires_login { format!("{recipe}\n{}", login(self, cluster, host)) } else { recipe }
+        let further = (rank == Rank::Further).then(|| further_recipe(self, cluster, host)).flatten();
+        let recipe = further.unwrap_or_else(|| recipe(self, cluster, host));
+        if self.requires_login { format!("{recipe}\n{}", login(self, rank, cluster, host)) } else { recipe }
+    }
+}
+
+/// Returns the settings that leave the client's default source to another mirror, or `None` if its kind has no such source.
+fn further_recipe(mirror: &Mirror, cluster: &str, host: &str) -> Option<String> {
+    let Mirror { name, kind, .. } = mirror;
+    let url = format!("{cluster}/{name}");
+    Some(match kind.as_str() {
+        // An extra index would let either of the two supply any package.
+        "pypi" => {
+            let trust = if cluster.starts_with("http://") {
+                format!(" --trusted-host {}", authority(host))
+            } else {
+                String::new()
+            };
+            format!("# {name}: pip and uv, for one command\n# pip install --index-url {url}/simple/{trust} PACKAGE")
+        }
+        "npm" => {
+            format!("# {name}: npm and pnpm. Use the scope of its packages\nnpm config set @{name}:registry={url}/")
+        }
+        "hf" => format!("# {name}: huggingface_hub, for one command\n# HF_ENDPOINT={url} hf download MODEL"),
+        "go" => format!("# {name}: go, for one command\n# GOPROXY={url} go get MODULE"),
+        "conda" => {
+            format!("# {name}: conda. Append /CHANNEL if the origin has several\nconda config --append channels {url}")
+        }
+        "cargo" => {
+            let registry = cargo_registry(name, Rank::Further);
+            format!(
+                "# {name}: ~/.cargo/config.toml. A dependency selects it with registry = \"{registry}\"\n\
+                 [registries.{registry}]\nindex = \"sparse+{url}/\"\ncredential-provider = \"cargo:token\""
+            )
+        }
+        "maven" => format!(
+            "<!-- {name}: in the <mirrors> of ~/.m2/settings.xml. <mirrorOf> is the id of the repository in your project -->\n\
+             <mirror><id>{name}</id><mirrorOf>{name}</mirrorOf><url>{url}</url></mirror>"
+        ),
+        _ => return None,
+    })
+}
+
+fn cargo_registry(name: &str, rank: Rank) -> String {
+    match rank {
+        Rank::Default => "datad".to_owned(),
+        Rank::Further => format!("datad-{}", name.replace('.', "-")),
     }
 }
 
@@ -56,7 +124,7 @@ fn recipe(mirror: &Mirror, cluster: &str, host: &str) -> String {
 }
 
 /// Explains how a client sends its token. It is a comment, so that the recipe can be pasted as a whole.
-fn login(mirror: &Mirror, cluster: &str, host: &str) -> String {
+fn login(mirror: &Mirror, rank: Rank, cluster: &str, host: &str) -> String {
     let Mirror { name, kind, .. } = mirror;
     let authority = authority(host);
     let machine =
@@ -64,7 +132,10 @@ fn login(mirror: &Mirror, cluster: &str, host: &str) -> String {
     match kind.as_str() {
         "npm" => format!("# login: npm config set //{host}/{name}/:_authToken=TOKEN"),
         "hf" => "# login: export HF_TOKEN=TOKEN".to_owned(),
-        "cargo" => "# login: export CARGO_REGISTRIES_DATAD_TOKEN=TOKEN".to_owned(),
+        "cargo" => {
+            let registry = cargo_registry(name, rank).to_uppercase().replace('-', "_");
+            format!("# login: export CARGO_REGISTRIES_{registry}_TOKEN=TOKEN")
+        }
         "oci" => format!(
             "# login, with your token as the password: skopeo login --username USER {authority}\n\
              # login for containerd, at the end of hosts.toml: header = {{ authorization = \"Bearer TOKEN\" }}"

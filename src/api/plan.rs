@@ -26,7 +26,7 @@ pub struct Plan {
     pub bytes: Option<u64>,
     /// Every member before or after the change.
     pub nodes: Vec<PlannedNode>,
-    /// Problems with zones after the change, such as a zone that is too small.
+    /// Keys that would lose their last copy, and problems with zones after the change, such as a zone that is too small.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

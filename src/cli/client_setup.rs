@@ -25,10 +25,10 @@ pub(super) async fn setup(options: &Setup) -> Result<(), Failure> {
     }
     // The settings are of no use unless the node answers at that URL.
     let endpoint = options.endpoint.or_at(url.parse().ok().as_ref());
-    let mirrors: Vec<Mirror> = typed(endpoint.get("mirrors", &[]).await?)?;
+    let mirrors: Vec<Mirror> = typed(endpoint.get("mirrors", &[("url", &url)]).await?)?;
     let is_wanted =
         |mirror: &&Mirror| options.kind.as_ref().is_none_or(|kind| [&mirror.kind, &mirror.name].contains(&kind));
-    let recipes: Vec<_> = mirrors.iter().filter(is_wanted).map(|mirror| mirror.client_settings(&url)).collect();
+    let recipes: Vec<_> = mirrors.iter().filter(is_wanted).filter_map(|mirror| mirror.settings.as_deref()).collect();
     if recipes.is_empty() {
         let kinds: Vec<_> = mirrors.iter().map(|mirror| mirror.kind.as_str()).collect();
         let found = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };

@@ -188,6 +188,7 @@ impl Origin {
             let Self::Git { template, others, .. } = source else { return None };
             let templates = others.iter().cloned().chain([(String::new(), template.clone())]);
             let mut git = api::Mirror::new("", "git");
+            git.public_url = public_url.map(ToString::to_string);
             git.replaces.extend(templates.filter_map(|(prefix, template)| {
                 let start = without_user(&template).split_once("{key}")?.0.to_owned();
                 (start.contains(':') && !start.starts_with("file:")).then_some((start, prefix))

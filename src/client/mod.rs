@@ -477,6 +477,7 @@ impl Client {
             let page = page.map_err(|_| ForecastError::Interrupted)?;
             for key in page.keys.iter() {
                 forecaster.add(key, self.shared.lookup.policy.replicas(key));
+                forecaster.add_holders(&self.nodes_for_key(key));
             }
         }
         let sizes = self.sizes(forecaster.sample().cloned().collect()).await;

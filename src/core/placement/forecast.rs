@@ -9,7 +9,10 @@ use serde::Serialize;
 use siphasher::sip::SipHasher13;
 
 use super::{ring::Ring, small_zones};
-use crate::key::{Key, NodeName, Zone};
+use crate::{
+    key::{Key, NodeName, Zone},
+    util::plural::counted,
+};
 
 /// Keys whose sizes an estimate is based on.
 const SAMPLE_KEYS: usize = 64;
@@ -40,7 +43,7 @@ pub struct Forecast {
     pub bytes: Option<u64>,
     /// Every member of either ring.
     pub nodes: Vec<NodeForecast>,
-    /// Problems with zones after the change.
+    /// Keys that would lose their last copy, and problems with zones after the change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -73,6 +76,9 @@ pub(crate) struct Forecaster {
     then: Ring,
     /// The weights after the change.
     weights: BTreeMap<NodeName, u32>,
+    leaving: BTreeSet<NodeName>,
+    /// The keys that only leaving members hold, and those members.
+    stranded: (u64, BTreeSet<NodeName>),
     warnings: Vec<String>,
     nodes: BTreeMap<NodeName, NodeForecast>,
     keys: u64,
@@ -96,6 +102,8 @@ impl Forecaster {
         Self {
             now,
             then,
+            leaving: change.without.iter().filter(|name| !weights.contains_key(*name)).cloned().collect(),
+            stranded: Default::default(),
             weights,
             warnings: Vec::new(),
             nodes,
@@ -157,6 +165,14 @@ impl Forecaster {
         }
     }
 
+    /// Takes in the members that have a copy of a key. They need not be its owners.
+    pub(crate) fn add_holders(&mut self, holders: &[NodeName]) {
+        if !holders.is_empty() && holders.iter().all(|holder| self.leaving.contains(holder)) {
+            self.stranded.0 += 1;
+            self.stranded.1.extend(holders.iter().cloned());
+        }
+    }
+
     /// Returns a uniform sample of the keys that would move.
     pub(crate) fn sample(&self) -> impl Iterator<Item = &Key> {
         self.sample.iter().map(|(_, key)| key)
@@ -164,7 +180,9 @@ impl Forecaster {
 
     /// Returns the result, with estimates from these sizes of keys in the sample, in bytes.
     pub(crate) fn finish(self, sizes: impl IntoIterator<Item = u64>) -> Forecast {
-        let Self { mut nodes, keys, keys_moved, copies, warnings, .. } = self;
+        let loss = self.loss();
+        let Self { mut nodes, keys, keys_moved, copies, mut warnings, .. } = self;
+        warnings.splice(..0, loss);
         let (sampled, sum) = sizes.into_iter().fold((0u64, 0u64), |(count, sum), size| (count + 1, sum + size));
         let estimate = |copies: u64| match (copies, sampled) {
             (0, _) => Some(0),
@@ -183,6 +201,18 @@ impl Forecaster {
             nodes: nodes.into_values().collect(),
             warnings,
         }
+    }
+
+    fn loss(&self) -> Option<String> {
+        let (count, holders) = &self.stranded;
+        let keys = counted(*count, "key", "keys");
+        if self.then.nodes().is_empty() {
+            return Some(format!("no member would remain to own keys, and {keys} would be lost"));
+        }
+        let holders = Vec::from_iter(holders.iter().map(NodeName::as_str)).join(", ");
+        (*count > 0).then(|| {
+            format!("the only copies of {keys} are on {holders}; use `drain` for the removal, or only the origin will have those")
+        })
     }
 }
 

@@ -73,7 +73,7 @@ pub(super) async fn usage(Shared(state): Shared<Arc<State>>, _: Monitor) -> Resu
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct MirrorsParams {
-    /// Add `settings` for clients that reach the cluster at this URL.
+    /// Add `settings` for clients that reach the cluster at this URL. A configured public URL takes its place.
     url: Option<String>,
 }
 
@@ -89,9 +89,11 @@ pub(super) async fn mirrors(
         mirror.replaces.retain(|(_, prefix)| is_visible(prefix));
         let all_keys = if mirror.name.is_empty() { ALL.to_owned() } else { format!("{}/{ALL}", mirror.name) };
         mirror.requires_login = Key::new(&all_keys).is_ok_and(|pattern| principal.is_private(&pattern));
-        mirror.settings = url.as_ref().map(|url| mirror.client_settings(url));
         mirror.name.is_empty() || is_visible(&format!("{}/", mirror.name))
     });
+    if let Some(url) = url {
+        api::Mirror::add_settings(&mut mirrors, &url);
+    }
     json_response(mirrors)
 }
 
