@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::{Account, ROUNDS, on_postgres, postgres};
 
 const ACCOUNTS: u64 = 10_000;
-const MESSAGES: u64 = 30_000;
+const MESSAGES: u64 = 20_000;
 const SENDERS: u64 = 16;
 /// River's defaults would limit it to ten fetches a second.
 const FETCH_COOLDOWN: Duration = Duration::from_millis(1);

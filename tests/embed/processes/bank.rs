@@ -8,11 +8,18 @@ use std::{
     time::Duration,
 };
 
-use datad_gossip::{ClusterKey, DurableError, Node, durable_actors::PostgresStore, testing::store_suite};
+use datad_gossip::{
+    ClusterKey, Durable, DurableError, Node,
+    durable_actors::{
+        Context, PostgresStore, PreparedMessage, SummarySetup, SummaryStore,
+        deadpool_postgres::tokio_postgres::{self, NoTls},
+    },
+    testing::store_suite,
+};
 use rustix::process::Signal;
 use tokio::sync::Mutex;
 
-use super::{Site, account_node, message_node, restart_under_load};
+use super::{Process, Site, account_node, message_node, restart_under_load};
 use crate::{
     common::eventually,
     counter::patient,
@@ -162,6 +169,7 @@ async fn an_upgrade_of_pending_messages_and_its_rollback_deliver_each_once() {
     fs::write(site.folder.path().join("url"), server.url()).unwrap();
     let closed = site.folder.path().join("closed");
     let (mut site, mut nodes) = site.with_three().await;
+    credit_twice_in_a_transaction(&server.url(), &mut nodes[0]).await;
     for program in [std::env::current_exe().unwrap(), release] {
         site.program = program;
         fs::write(&closed, "").unwrap();
@@ -171,6 +179,42 @@ async fn an_upgrade_of_pending_messages_and_its_rollback_deliver_each_once() {
         let node = Mutex::new(&mut nodes[0]);
         eventually("nothing is pending", async || node.lock().await.ask("pending").await == "0").await;
         let paid: u64 = nodes[0].ask("sum").await.parse().unwrap();
-        assert_eq!(nodes[0].ask("received").await, (3 * paid).to_string());
+        assert_eq!(nodes[0].ask("received").await, (3 * paid + 2).to_string());
     }
+}
+
+/// The type of `message_node`, as a sender needs it.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Payee;
+
+#[derive(serde::Serialize, serde::Deserialize)]
+enum PayeeRequest {
+    Credit,
+}
+
+impl Durable for Payee {
+    const NAME: &str = "account";
+    type Id = u64;
+    type Request = PayeeRequest;
+    type Reply = ();
+
+    async fn handle(&mut self, _: PayeeRequest, _: &Context) -> anyhow::Result<()> {
+        anyhow::bail!("no node hosts this version")
+    }
+}
+
+/// Hosts of the last release deliver messages from transactions, and save into a table that has the columns of summaries.
+async fn credit_twice_in_a_transaction(url: &str, node: &mut Process) {
+    let store = PostgresStore::connect(url).await.unwrap();
+    assert_eq!(node.ask("pending").await, "0");
+    assert_eq!(store.prepare_summaries().await.unwrap(), SummarySetup::Complete);
+    let (mut client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let transaction = client.transaction().await.unwrap();
+    let message = PreparedMessage::new::<Payee>(&100, PayeeRequest::Credit).unwrap();
+    message.send_in_postgres(&transaction).await.unwrap();
+    message.due(Duration::from_millis(100)).unwrap().send_in_postgres(&transaction).await.unwrap();
+    transaction.commit().await.unwrap();
+    let node = Mutex::new(node);
+    eventually("both are delivered", async || node.lock().await.ask("received").await == "2").await;
 }
