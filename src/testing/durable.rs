@@ -1,6 +1,10 @@
 //! A node with durable actors and a clock that the test moves.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeMap,
+    sync::Mutex,
+    time::{Duration, SystemTime},
+};
 
 use tokio::time::timeout;
 
@@ -24,6 +28,9 @@ use crate::{
     world::Machine,
 };
 
+/// So many generations of messages may follow each other at one time. Beyond that, they would never end.
+const GENERATIONS_MAX: usize = 10_000;
+
 /// One real node on a [`MemoryStore`] whose clock moves only when the test says so. See the [guide](crate::guide::durable_actors#tests).
 ///
 /// Timers, retries, idempotency keys and [`Context::now`](crate::durable_actors::Context::now) follow that clock. tokio's is not affected.
@@ -31,6 +38,8 @@ use crate::{
 pub struct DurableTest {
     cluster: Cluster,
     store: MemoryStore,
+    /// The failures of each message when the test last looked. A node may run one before the test has seen it.
+    failures: Mutex<BTreeMap<MessageId, u32>>,
 }
 
 /// A message or a timer of a [`DurableTest`] has failed. It is still pending, and the clock stays at the time of the failure.
@@ -46,20 +55,15 @@ pub struct DeliveryFailure {
     pub error: String,
 }
 
-/// The oldest message of a queue, which is due.
-struct DueMessage {
-    queue: QueueId,
-    id: MessageId,
-    /// Not counting an attempt that is running.
-    failures: u32,
-}
-
 impl DurableTest {
     /// Starts the node with its clock at `time`. `setup` adds the types and their resources, as in
     /// `|node, store| node.durable::<Account>(store)`.
     ///
     /// # Errors
     /// The node did not start.
+    ///
+    /// # Panics
+    /// `setup` has not used the store that it gets.
     pub async fn start(
         time: SystemTime,
         setup: impl Fn(NodeBuilder, MemoryStore) -> NodeBuilder + Send + Sync + 'static,
@@ -68,7 +72,8 @@ impl DurableTest {
         store.set_clock_ms(unix_ms(time));
         let shared = store.clone();
         let cluster = Cluster::start(1, move |_, node| setup(node, shared.clone())).await?;
-        Ok(Self { cluster, store })
+        assert!(store.clones() > 2, "give the durable types the store that `setup` gets, which has the test's clock");
+        Ok(Self { cluster, store, failures: Mutex::default() })
     }
 
     /// Returns the node's client.
@@ -123,20 +128,21 @@ impl DurableTest {
     /// # Errors
     /// See [`DeliveryFailure`]. The others have run all the same.
     pub async fn run_due(&self) -> Result<(), DeliveryFailure> {
-        let mut result = Ok(());
-        loop {
+        for generation in 0.. {
             let now_ms = self.store.clock_ms();
             let due = self.store.with_messages(|tables| due_messages(tables, now_ms));
-            if due.is_empty() {
-                return result;
+            let Some((first, _)) = due.first() else { break };
+            if generation == GENERATIONS_MAX {
+                return Err(failure(first, "messages or timers keep causing others that are due at once"));
             }
-            for message in &due {
-                self.wake(&message.queue)?;
+            for (queue, _) in &due {
+                self.wake(queue)?;
             }
-            for message in &due {
-                result = result.and(self.until_handled(message).await);
+            for (_, message) in due {
+                self.until_handled(message, now_ms).await;
             }
         }
+        self.store.with_messages(|tables| self.new_failure(tables)).map_or(Ok(()), Err)
     }
 
     /// Stops the node and starts it again, as a deployment does. It gets a new client.
@@ -158,31 +164,29 @@ impl DurableTest {
         Ok(())
     }
 
-    async fn until_handled(&self, message: &DueMessage) -> Result<(), DeliveryFailure> {
+    async fn until_handled(&self, message: MessageId, now_ms: u64) {
         let mut changes = self.store.changes();
-        loop {
-            let Some(row) = self.store.with_messages(|tables| tables.row(message.id).cloned()) else { return Ok(()) };
-            if failures(&row) > message.failures {
-                return Err(failure(&message.queue, &row.error.unwrap_or_default()));
-            }
+        while self.store.with_messages(|tables| tables.row(message).is_some_and(|row| due_ms(row) <= now_ms)) {
             // A discard is no change that the store reports.
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
         }
     }
+
+    fn new_failure(&self, tables: &MessageTables) -> Option<DeliveryFailure> {
+        let counts = tables.failing().map(|(_, row)| (row.id, row.failures)).collect();
+        let known = std::mem::replace(&mut *self.failures.lock().expect("no panic under this lock"), counts);
+        let (queue, row) = tables.failing().find(|(_, row)| known.get(&row.id) != Some(&row.failures))?;
+        Some(failure(queue, row.error.as_deref().unwrap_or_default()))
+    }
 }
 
-fn due_messages(tables: &MessageTables, now_ms: u64) -> Vec<DueMessage> {
-    let due = tables.heads().filter(|(_, row)| due_ms(row) <= now_ms);
-    due.map(|(queue, row)| DueMessage { queue: queue.clone(), id: row.id, failures: failures(row) }).collect()
+fn due_messages(tables: &MessageTables, now_ms: u64) -> Vec<(QueueId, MessageId)> {
+    tables.heads().filter(|(_, row)| due_ms(row) <= now_ms).map(|(queue, row)| (queue.clone(), row.id)).collect()
 }
 
 /// A host postpones a row while it makes a [recorded attempt](crate::core::app::attempts) of it.
 fn due_ms(row: &StoredMessage) -> u64 {
     if unended(row) > 0 { 0 } else { row.due_ms }
-}
-
-fn failures(row: &StoredMessage) -> u32 {
-    row.failures - unended(row)
 }
 
 fn failure(queue: &QueueId, error: &str) -> DeliveryFailure {

@@ -49,6 +49,14 @@ impl Job {
         Ok(())
     }
 
+    async fn pass_on(&self, context: &Context, failures: u32) -> anyhow::Result<()> {
+        Ok(context.to::<Self>(&2).run(failures)?)
+    }
+
+    async fn spin(&self, context: &Context) -> anyhow::Result<()> {
+        Ok(context.timer::<Self>("spin", Duration::ZERO).spin()?)
+    }
+
     async fn now(&self, context: &Context) -> anyhow::Result<SystemTime> {
         Ok(context.now().await?)
     }
@@ -106,10 +114,23 @@ async fn a_failure_stops_the_clock_and_is_retried_by_the_next_advance() {
     test.advance(DAY).await.unwrap();
     assert!(matches!(job.runs().await.unwrap()[..], [time] if time <= day(0) + HOUR + Duration::from_millis(250)));
 
+    job.pass_on(u32::MAX).await.unwrap();
+    let other = Job::at(&test.client(), &2);
+    eventually("it has failed", async || other.pending(None).await.unwrap().items[0].failures > 0).await;
+    assert_eq!(test.run_due().await.unwrap_err().id, "2", "a failure counts even if it precedes the wait");
+    test.run_due().await.unwrap();
+
     let error = job.run_at(day(0) + DAY * 3_000_000).await.unwrap_err();
     assert!(error.to_string().contains("after the year 9999"), "{error}");
     let unhosted = PreparedMessage::new::<crate::durable_messages::Log>(&1, Vec::new()).unwrap();
     assert!(test.send(&unhosted).await.unwrap_err().error.contains("does not host"));
+}
+
+#[tokio::test]
+async fn a_timer_that_never_lets_time_pass_is_an_error() {
+    let test = start().await;
+    Job::at(&test.client(), &1).spin().await.unwrap();
+    assert!(test.advance(DAY).await.unwrap_err().error.contains("keep causing others"));
 }
 
 #[tokio::test]

@@ -46,12 +46,7 @@ impl SummaryStore for Store {
         Ok(SummarySetup::Complete)
     }
 
-    async fn commit_with_summary(
-        &self,
-        id: &StateId,
-        expected: u64,
-        change: &Change,
-    ) -> Result<(Committed, Option<String>), SaveError> {
+    async fn commit_with_summary(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
         let subject = Subject::row(&row_name(id));
         let store = self.clone();
         let id = id.clone();
@@ -63,29 +58,24 @@ impl SummaryStore for Store {
             };
             let committed = store.apply(transaction, &id, expected, &change)?;
             transaction.put(&summary_name(&id), &(committed.version, summary));
-            Ok((committed, None))
+            Ok(committed)
         });
         commit.await.map_err(classify)?.map_err(classify)
     }
 
-    async fn replace_summary(
-        &self,
-        id: &StateId,
-        state: Bytes,
-        summary: Option<Arc<str>>,
-    ) -> Result<Option<String>, SaveError> {
+    async fn replace_summary(&self, id: &StateId, state: Bytes, summary: Option<Arc<str>>) -> Result<(), SaveError> {
         let id = id.clone();
         let replace = self.transaction(move |transaction| {
             let stored = transaction.row::<Bytes>(&row_name(&id));
             if stored.value == Some(state) {
                 transaction.put(&summary_name(&id), &(stored.version, summary));
             }
-            Ok::<_, StoreError>(None)
+            Ok::<_, StoreError>(())
         });
         replace.await.map_err(classify)
     }
 
-    async fn count_missing_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError> {
+    async fn sweep_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError> {
         let count = || {
             let rows = Transaction::begin(&self.rows);
             let prefix = row_name(&StateId { actor: after.actor, id: String::new() });

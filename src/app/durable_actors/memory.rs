@@ -69,6 +69,11 @@ impl MemoryStore {
         self.manual_ms.send_replace(Some(unix_ms));
     }
 
+    /// Counts this store and its clones.
+    pub(crate) fn clones(&self) -> usize {
+        Arc::strong_count(&self.tables)
+    }
+
     pub(crate) fn with_messages<T>(&self, access: impl FnOnce(&mut MessageTables) -> T) -> T {
         access(&mut self.tables().messages)
     }

@@ -195,11 +195,7 @@ impl Monitor {
         if let Some(summaries) = &self.summaries
             && let Ok(store) = summaries.store(&*self.store)
         {
-            let (committed, refusal) = store.commit_with_summary(id, expected, change).await?;
-            if let Some(reason) = refusal.as_ref().or(change.summary.as_ref().and_then(|it| it.0.as_ref().err())) {
-                summaries.record_refusal(self.shared.context.uptime(), id, reason);
-            }
-            return Ok(committed);
+            return summaries.commit(store, id, expected, change, || self.shared.context.uptime()).await;
         }
         let is_plain = !change.concerns_rows();
         match &change.state {

@@ -292,25 +292,30 @@ pub trait SummaryStore: Send + Sync {
     /// Adds the columns and the view if necessary.
     async fn prepare_summaries(&self) -> Result<SummarySetup, BoxError>;
 
-    /// Like [`MessageStore::commit`]. A change of the state replaces the summary, and any other keeps a current one current. If the
-    /// database refuses the summary, the change is saved without it, and the reason is returned.
-    async fn commit_with_summary(
-        &self,
-        id: &StateId,
-        expected: u64,
-        change: &Change,
-    ) -> Result<(Committed, Option<String>), SaveError>;
+    /// Like [`MessageStore::commit`]. A change of the state replaces the summary, and any other keeps a current one current.
+    async fn commit_with_summary(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError>;
 
-    /// Sets the summary of an actor that still has this `state`, without advancing its version. Returns the reason of a refusal.
-    async fn replace_summary(
-        &self,
-        id: &StateId,
-        state: Bytes,
-        summary: Option<Arc<str>>,
-    ) -> Result<Option<String>, SaveError>;
+    /// Sets the summary of an actor that still has this `state`, without advancing its version.
+    async fn replace_summary(&self, id: &StateId, state: Bytes, summary: Option<Arc<str>>) -> Result<(), SaveError>;
 
-    /// Counts the states without a current summary among the next `limit` rows of the type of `after`. Returns the last id too.
-    async fn count_missing_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError>;
+    /// Counts the states without a current summary among the next `limit` rows of the type of `after`, and returns the last id too.
+    /// It removes outdated summaries, which would keep the data of deleted actors, and their places in unique indexes.
+    async fn sweep_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError>;
+}
+
+/// The cause of a [`SaveError::NotApplied`] that may be a value of the write, such as its summary.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "sqlite")),
+    allow(dead_code, reason = "only these stores reject values")
+)]
+pub(super) struct Rejection(pub(super) BoxError);
+
+impl SaveError {
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(self, Self::NotApplied(cause) if cause.is::<Rejection>())
+    }
 }
 
 /// What a database has for summaries. Each text says what an operator has to do.

@@ -8,9 +8,9 @@ use std::{
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use super::store::{StateId, Store, SummarySetup, SummaryStore};
+use super::store::{Committed, SaveError, StateId, Store, SummarySetup, SummaryStore};
 use crate::{
-    core::app::{report::SummaryReport, statistics::Failures},
+    core::app::{change::Change, report::SummaryReport, statistics::Failures},
     provider::BoxError,
     util::log_throttle::LogThrottle,
 };
@@ -65,6 +65,28 @@ impl Summaries {
             Some(SummarySetup::Complete | SummarySetup::WithoutView(_)) => Ok(store),
             setup => Err(setup.as_ref().and_then(obstacle).unwrap_or("its store has not answered yet").to_owned()),
         }
+    }
+
+    /// Saves `change`. If the database rejects that, it is saved without its summary, which must never fail a call.
+    pub(super) async fn commit(
+        &self,
+        store: &dyn SummaryStore,
+        id: &StateId,
+        expected: u64,
+        change: &Change,
+        now: impl Fn() -> Duration,
+    ) -> Result<Committed, SaveError> {
+        let (committed, refusal) = match store.commit_with_summary(id, expected, change).await {
+            Err(error) if error.is_rejection() && change.summary().is_some() => {
+                let bare = Change { summary: None, ..change.clone() };
+                (store.commit_with_summary(id, expected, &bare).await?, Some(error.to_string()))
+            }
+            result => (result?, change.summary.as_ref().and_then(|summary| summary.0.clone().err())),
+        };
+        if let Some(reason) = refusal {
+            self.record_refusal(now(), id, &reason);
+        }
+        Ok(committed)
     }
 
     pub(super) fn record_refusal(&self, now: Duration, id: &StateId, reason: &str) {

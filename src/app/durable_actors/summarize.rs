@@ -83,7 +83,7 @@ impl Host {
         let mut total = 0;
         loop {
             let began = Instant::now();
-            let (count, last) = self.ask_store(store.count_missing_summaries(&after, COUNT_ROWS_MAX)).await?;
+            let (count, last) = self.ask_store(store.sweep_summaries(&after, COUNT_ROWS_MAX)).await?;
             let Some(last) = last else { return Ok(total) };
             total += count;
             after.id = last;
@@ -119,8 +119,17 @@ impl Host {
         let refusal = match isolated(summarize).await {
             Ok(summary) => {
                 let json = summary.expect("the type has summaries").0;
-                let replace = summaries.store(self.monitor.store())?.replace_summary(&id, record, json.clone().ok());
-                self.monitor.request(async { Ok(replace.await?) }).await?.or(json.err())
+                let store = summaries.store(self.monitor.store())?;
+                let replace = async {
+                    match store.replace_summary(&id, record.clone(), json.clone().ok()).await {
+                        Err(error) if error.is_rejection() => {
+                            store.replace_summary(&id, record.clone(), None).await?;
+                            Ok(Some(error.to_string()))
+                        }
+                        result => Ok(result.map(|()| json.clone().err())?),
+                    }
+                };
+                self.monitor.request(replace).await?
             }
             Err(error) => Some(format!("its state cannot be decoded: {error}")),
         };

@@ -260,6 +260,10 @@ async fn outdated_summaries_are_null_until_a_refresh(database: Database<'_>, cli
     assert_eq!(client.durable_actors::<Plan>().refresh_summaries().await.unwrap().written, 302);
     assert_eq!(database.query("SELECT id FROM datad_summaries WHERE actor = 'plan' AND summary IS NULL").await, []);
     assert_eq!(store.version(&id(20)).await.unwrap(), 3);
+
+    store.delete(&id(20), 3).await.unwrap();
+    let stored = "SELECT CAST(summary AS text) FROM datad_actors WHERE actor = 'plan' AND id = '20'";
+    eventually("nothing remains of a deleted actor", async || database.query(stored).await == [None]).await;
 }
 
 async fn a_message_to_a_changed_id_waits(database: Database<'_>, cluster: &Cluster) {
@@ -290,6 +294,34 @@ async fn in_the_applications_sqlite_file() {
         database.query("SELECT application_id || user_version FROM pragma_application_id, pragma_user_version").await,
         named("78")
     );
+    own.execute_batch("CREATE INDEX by_name ON datad_actors (actor, current_summary->>'name')").unwrap();
+    let query = "EXPLAIN QUERY PLAN SELECT id FROM datad_summaries WHERE actor = 'plan' AND summary->>'name' = 'a'";
+    let plan: String = own.query_row(query, (), |row| row.get("detail")).unwrap();
+    assert!(plan.contains("by_name (actor=? AND <expr>=?)"), "{plan}");
+}
+
+#[tokio::test]
+async fn no_way_in_which_sqlite_refuses_a_summary_fails_a_call_or_applies_it_twice() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("app.db");
+    let cluster = host::<Plan>(SqliteStore::open_application_file(&file).await.unwrap()).await;
+    let plans = Vec::from_iter((0..40).map(|id| Plan::at(&cluster.client(0), &id)));
+    try_join_all(plans.iter().map(|plan| plan.choose(String::new()).into_future())).await.unwrap();
+    let database = Database::Sqlite(&file);
+    for (changes, way) in (2..).zip(["FAIL", "ROLLBACK", "ABORT"]) {
+        let trigger = format!(
+            "CREATE TRIGGER on_{way} AFTER UPDATE ON datad_actors WHEN new.summary->>'name' = '{way}' BEGIN SELECT RAISE({way}, 'no'); END"
+        );
+        database.query(&trigger).await;
+        let names = (0..).map(|number| if number % 10 == 5 { way } else { "fine" });
+        try_join_all(plans.iter().zip(names).map(|(plan, name)| plan.choose(name.to_owned()).into_future()))
+            .await
+            .unwrap();
+        assert_eq!((database.name_of(4).await, database.name_of(5).await), (named("fine").into(), vec![None]));
+        let versions =
+            database.query("SELECT DISTINCT CAST(version AS text) FROM datad_actors WHERE actor = 'plan'").await;
+        assert_eq!(versions, named(&changes.to_string()));
+    }
 }
 
 #[tokio::test]

@@ -65,7 +65,9 @@ use self::{
     summary_columns::ReplaceSummary,
     tables::MessageTables,
 };
-use super::store::{Committed, MessageStore, OldestSnapshot, SaveError, StateId, Store, Stored, SummaryStore};
+use super::store::{
+    Committed, MessageStore, OldestSnapshot, Rejection, SaveError, StateId, Store, Stored, SummaryStore,
+};
 use crate::provider::BoxError;
 
 /// Larger batches are hardly cheaper for each row, and a failure affects more calls.
@@ -257,6 +259,9 @@ impl PostgresStore {
                 Err(failure) if failure.condemns_connections() && !has_reconnected => {
                     has_reconnected = true;
                     continue;
+                }
+                Err(failure) if failure.may_concern_one_row() => {
+                    return Err(SaveError::NotApplied(Rejection(failure.into()).into()));
                 }
                 Err(failure) => return Err(SaveError::NotApplied(failure.into())),
             }

@@ -1,4 +1,4 @@
-//! Saves with summaries. If the server rejects one, it is repeated without its summary, so that a summary never fails a call.
+//! Saves with summaries.
 
 use std::sync::Arc;
 
@@ -8,9 +8,8 @@ use bytes::Bytes;
 use super::{
     PostgresStore,
     commit::Commit,
-    failure::Failure,
     messages::BY_INDEX,
-    statements::{Argument, Statement, SummaryColumns, Write},
+    statements::{Access, Argument, Script, Statement, SummaryColumns, WITHOUT_WAIT, Write},
     summary_columns::{self, ReplaceSummary},
     values::{malformed, number, value},
 };
@@ -20,13 +19,23 @@ use crate::{
     provider::BoxError,
 };
 
-const COUNT_MISSING: Statement = Statement {
+const SURVEY: Statement = Statement {
     settings: &[BY_INDEX],
     ..Statement::read(
-        "SELECT count(*) FILTER (WHERE is_missing), max(id)::text FROM (
-            SELECT id, state IS NOT NULL AND (summary IS NULL OR summary_version IS DISTINCT FROM version) AS is_missing
+        "SELECT count(*) FILTER (WHERE has_state AND NOT (has_summary AND is_current)),
+            count(*) FILTER (WHERE has_summary AND NOT is_current) > 0, max(id)::text
+        FROM (SELECT id, state IS NOT NULL AS has_state, summary IS NOT NULL AS has_summary,
+                summary_version IS NOT DISTINCT FROM version AS is_current
             FROM datad_actors WHERE actor = $1 AND id > $2 ORDER BY id LIMIT $3) AS page",
     )
+};
+
+const CLEAR_OUTDATED: Statement = Statement {
+    sql: "UPDATE datad_actors SET summary = NULL WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM datad_actors WHERE actor = $1 AND id > $2 AND id <= $3 AND summary IS NOT NULL
+            AND summary_version IS DISTINCT FROM version FOR NO KEY UPDATE SKIP LOCKED))",
+    access: Access::Unchecked,
+    settings: &[WITHOUT_WAIT],
 };
 
 #[async_trait]
@@ -36,45 +45,8 @@ impl SummaryStore for PostgresStore {
         Ok(summary_columns::prepare(&batchers.describe_tables, &batchers.updates).await?)
     }
 
-    async fn commit_with_summary(
-        &self,
-        id: &StateId,
-        expected: u64,
-        change: &Change,
-    ) -> Result<(Committed, Option<String>), SaveError> {
-        or_without_summary(change.summary().cloned(), |summary| self.write_change(id, expected, change, summary)).await
-    }
-
-    async fn replace_summary(
-        &self,
-        id: &StateId,
-        state: Bytes,
-        summary: Option<Arc<str>>,
-    ) -> Result<Option<String>, SaveError> {
-        let replace = |summary| {
-            let request = ReplaceSummary { id: id.clone(), state: state.clone(), summary };
-            self.write(id, 0, request, |batchers| &batchers.summaries)
-        };
-        Ok(or_without_summary(summary, replace).await?.1)
-    }
-
-    async fn count_missing_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError> {
-        let arguments = vec![Argument::text(after.actor), Argument::text(&after.id), Argument::number(limit)];
-        let rows = self.query(COUNT_MISSING, arguments).await?;
-        let row = rows.first().ok_or_else(malformed)?;
-        Ok((number(row, 0)?, value(row, 1)?))
-    }
-}
-
-impl PostgresStore {
-    async fn write_change(
-        &self,
-        id: &StateId,
-        expected: u64,
-        change: &Change,
-        summary: Option<Arc<str>>,
-    ) -> Result<Committed, SaveError> {
-        let summary = SummaryColumns::Written(summary);
+    async fn commit_with_summary(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
+        let summary = SummaryColumns::Written(change.summary().cloned());
         let state = match change.state() {
             StateChange::Save(state) if !change.concerns_rows() => Some(state.clone()),
             StateChange::Delete if !change.concerns_rows() => {
@@ -89,20 +61,23 @@ impl PostgresStore {
         let write = Write { id: id.clone(), expected, state, summary };
         self.write(id, expected, write, |batchers| &batchers.writes_with_summaries).await
     }
-}
 
-/// Runs `write`, and again without the summary if that may be why it was rejected. Returns the error of such a first attempt too.
-async fn or_without_summary<F: Future<Output = Result<Committed, SaveError>>>(
-    summary: Option<Arc<str>>,
-    write: impl Fn(Option<Arc<str>>) -> F,
-) -> Result<(Committed, Option<String>), SaveError> {
-    let has_summary = summary.is_some();
-    match write(summary).await {
-        Err(SaveError::NotApplied(error))
-            if has_summary && error.downcast_ref().is_some_and(Failure::may_concern_one_row) =>
+    async fn replace_summary(&self, id: &StateId, state: Bytes, summary: Option<Arc<str>>) -> Result<(), SaveError> {
+        let request = ReplaceSummary { id: id.clone(), state, summary };
+        self.write(id, 0, request, |batchers| &batchers.summaries).await.map(drop)
+    }
+
+    async fn sweep_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError> {
+        let arguments = |end| vec![Argument::text(after.actor), Argument::text(&after.id), end];
+        let rows = self.query(SURVEY, arguments(Argument::number(limit))).await?;
+        let row = rows.first().ok_or_else(malformed)?;
+        let last: Option<String> = value(row, 2)?;
+        if let Some(last) = &last
+            && value(row, 1)?
         {
-            Ok((write(None).await?, Some(error.to_string())))
+            let clear = Script { statement: CLEAR_OUTDATED, arguments: arguments(Argument::text(last)) };
+            self.ready().await?.updates.call(clear).await?;
         }
-        result => Ok((result?, None)),
+        Ok((number(row, 0)?, last))
     }
 }

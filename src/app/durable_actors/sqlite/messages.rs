@@ -28,34 +28,34 @@ const NEXT_TYPE: &str = "SELECT actor, due_ms, created_ms FROM datad_messages IN
     WHERE actor >= ?1 ORDER BY actor, due_ms LIMIT 1";
 const REWRITE: &str = "UPDATE datad_messages SET failures = ?4, error = ?5, due_ms = ?6 WHERE message = ?1 AND failures = ?2 AND error IS ?3";
 
-/// Writes the actor's own row. Returns `None` for a conflict.
-type WriteRow<T> = fn(&Connection, &StateId, u64, &Change) -> rusqlite::Result<Option<T>>;
+/// Writes the actor's own row. Returns false for a conflict.
+type WriteRow = fn(&Connection, &StateId, u64, &Change) -> rusqlite::Result<bool>;
 
 impl SqliteStore {
-    pub(super) async fn commit_with<T: Send + 'static>(
+    pub(super) async fn commit_with(
         &self,
         id: &StateId,
         expected: u64,
-        change: &Change,
-        write_row: WriteRow<T>,
-    ) -> Result<(Committed, T), SaveError> {
+        change: Change,
+        write_row: WriteRow,
+    ) -> Result<Committed, SaveError> {
         let state_bytes = if let StateChange::Save(state) = change.state() { state.len() } else { 0 };
         let size_bytes = state_bytes + change.row_bytes() + change.summary().map_or(0, |json| json.len());
         let id = id.clone();
-        let change = change.clone();
         let commit = self.write(size_bytes, move |transaction| {
             if !change.concerns_rows() {
-                return Ok(write_row(transaction, &id, expected, &change)?.map(|written| (Vec::new(), written)));
+                return Ok(write_row(transaction, &id, expected, &change)?.then(Vec::new));
             }
             // The savepoint undoes a partial save, because the transaction also has those of other actors.
             let save = transaction.savepoint()?;
-            let Some(written) = write_row(&save, &id, expected, &change)? else { return Ok(None) };
+            if !write_row(&save, &id, expected, &change)? {
+                return Ok(None);
+            }
             let Some(lengths) = write_rows(&save, &id, &change)? else { return Ok(None) };
             save.commit()?;
-            Ok(Some((lengths, written)))
+            Ok(Some(lengths))
         });
-        let (lengths, written) = commit.await?.ok_or(SaveError::Conflict)?;
-        Ok((Committed { lengths, version: expected + 1 }, written))
+        Ok(Committed { lengths: commit.await?.ok_or(SaveError::Conflict)?, version: expected + 1 })
     }
 }
 
@@ -66,10 +66,9 @@ impl MessageStore for SqliteStore {
     }
 
     async fn commit(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError> {
-        let write = |connection: &Connection, id: &StateId, expected, change: &Change| {
-            Ok(write_state(connection, id, expected, change.state())?.then_some(()))
-        };
-        Ok(self.commit_with(id, expected, change, write).await?.0)
+        let write_row: WriteRow =
+            |connection, id, expected, change| write_state(connection, id, expected, change.state());
+        self.commit_with(id, expected, change.clone(), write_row).await
     }
 
     async fn head(&self, queue: &QueueId, limit: usize) -> Result<QueueHead, BoxError> {
@@ -94,7 +93,7 @@ impl MessageStore for SqliteStore {
         let error = error.to_owned();
         let update = self.write(0, move |transaction| {
             let due_ms = now_ms(transaction)? + delay_ms.cast_signed();
-            transaction.prepare_cached(SQL)?.execute((message.to_string(), due_ms, error))
+            transaction.prepare_cached(SQL)?.execute((message.to_string(), due_ms, &error))
         });
         update.await?;
         Ok(())
@@ -103,7 +102,7 @@ impl MessageStore for SqliteStore {
     async fn discard(&self, id: &StateId, message: MessageId) -> Result<bool, BoxError> {
         const SQL: &str = "DELETE FROM datad_messages WHERE message = ?1 AND actor = ?2 AND id = ?3";
         let values = (message.to_string(), id.actor, id.id.clone());
-        Ok(self.write(0, |transaction| transaction.execute(SQL, values)).await? > 0)
+        Ok(self.write(0, move |transaction| transaction.execute(SQL, values.clone())).await? > 0)
     }
 
     async fn pending(
@@ -157,7 +156,7 @@ impl MessageStore for SqliteStore {
                 SELECT message FROM datad_messages WHERE actor = ?1 AND id = ?2 ORDER BY queue DESC, position DESC LIMIT {limit})"
         );
         let values = (id.actor, id.id.clone());
-        Ok(self.write(0, move |transaction| transaction.execute(&sql, values)).await?)
+        Ok(self.write(0, move |transaction| transaction.execute(&sql, values.clone())).await?)
     }
 
     fn has_dates(&self) -> bool {
@@ -175,9 +174,9 @@ impl MessageStore for SqliteStore {
             transaction.prepare_cached(REWRITE)?.execute((
                 message.to_string(),
                 failures,
-                error,
+                &error,
                 failures + 1,
-                note,
+                &note,
                 due_ms,
             ))
         });
@@ -188,7 +187,7 @@ impl MessageStore for SqliteStore {
     async fn take_back_attempt(&self, attempt: &Attempt) -> Result<(), BoxError> {
         let Attempt { message, failures, error, note, due_ms, .. } = attempt.clone();
         let values = (message.to_string(), failures + 1, note, failures, error, due_ms.cast_signed());
-        self.write(0, move |transaction| transaction.prepare_cached(REWRITE)?.execute(values)).await?;
+        self.write(0, move |transaction| transaction.prepare_cached(REWRITE)?.execute(values.clone())).await?;
         Ok(())
     }
 

@@ -1,13 +1,12 @@
 //! The store in a SQLite file.
 //!
-//! One thread writes and another reads, so no call blocks the runtime, and reads do not wait for the write lock. Writes that arrive
-//! during a commit share the next one.
+//! One thread writes and another reads, so no call blocks the runtime, and reads do not wait for the write lock.
 
 mod messages;
 mod summaries;
+mod writer;
 
 use std::{
-    any::Any,
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -20,16 +19,12 @@ use futures::{FutureExt, future::BoxFuture};
 use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, TransactionBehavior};
 use tokio::sync::{mpsc, oneshot};
 
-use super::store::{MessageStore, SaveError, StateId, Store, Stored, SummaryStore};
+use self::writer::{OpenedFile, QUEUED_CALLS_MAX, WriteCall, WriteError, WriteOperation, file_identity, serve_writes};
+use super::store::{MessageStore, Rejection, SaveError, StateId, Store, Stored, SummaryStore};
 use crate::{core::app::change::StateChange, provider::BoxError};
 
 /// Marks the file as ours. It is "dtad" in ASCII.
 const APPLICATION_ID: i32 = 0x6474_6164;
-/// Further callers wait for room in the queue.
-const QUEUED_CALLS_MAX: usize = 4_096;
-/// These limit how long a transaction keeps other processes from writing.
-const COMMIT_ROWS_MAX: usize = 1_024;
-const COMMIT_BYTES_MAX: usize = 4 << 20;
 /// SQLite's own backoff grows to 100 ms, with which a busy process would starve the others.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// About ten seconds, so that a write fails as not applied before a host gives up by default.
@@ -73,25 +68,12 @@ pub struct SqliteStore {
 }
 
 type ReadCall = Box<dyn FnOnce(&Connection) + Send>;
-type WriteResult = Box<dyn Any + Send>;
-type WriteOperation = Box<dyn FnOnce(&mut Transaction<'_>) -> rusqlite::Result<WriteResult> + Send>;
 
 /// Whose file a store uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FileOwner {
     Store,
     Application,
-}
-
-struct OpenedFile {
-    path: PathBuf,
-    identity: String,
-}
-
-struct WriteCall {
-    operation: WriteOperation,
-    size_bytes: usize,
-    reply: oneshot::Sender<Result<WriteResult, SaveError>>,
 }
 
 impl SqliteStore {
@@ -176,21 +158,23 @@ impl SqliteStore {
         receiver.await.map_err(|_| self.stopped())?.map_err(|cause| self.with_path(&cause))
     }
 
-    /// Runs `operation` in the next transaction. It must change nothing if it fails.
+    /// Runs `operation` in the next transaction, and again if that is rolled back because of another one.
     async fn write<T: Send + 'static>(
         &self,
         size_bytes: usize,
-        operation: impl FnOnce(&mut Transaction<'_>) -> rusqlite::Result<T> + Send + 'static,
+        operation: impl Fn(&mut Transaction<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, SaveError> {
         let (reply, receiver) = oneshot::channel();
-        let operation: WriteOperation = Box::new(|transaction| Ok(Box::new(operation(transaction)?)));
+        let operation: WriteOperation = Box::new(move |transaction| Ok(Box::new(operation(transaction)?)));
         let call = WriteCall { operation, size_bytes, reply };
         self.writes.send(call).await.map_err(|_| SaveError::NotApplied(self.stopped()))?;
-        match receiver.await {
-            Ok(Err(SaveError::NotApplied(cause))) => Err(SaveError::NotApplied(self.with_path(&cause))),
-            Ok(Err(SaveError::Unknown(cause))) => Err(SaveError::Unknown(self.with_path(&cause))),
-            Ok(result) => Ok(*result?.downcast().expect("it is the result of `operation`")),
-            Err(_) => Err(SaveError::Unknown(self.stopped())),
+        match receiver.await.map_err(|_| SaveError::Unknown(self.stopped()))? {
+            Ok(result) => Ok(*result.downcast().expect("it is the result of `operation`")),
+            Err(WriteError::Rejected(cause)) => {
+                Err(SaveError::NotApplied(Rejection(self.with_path(&cause.into())).into()))
+            }
+            Err(WriteError::Failed(cause)) => Err(SaveError::NotApplied(self.with_path(&cause.into()))),
+            Err(WriteError::Unknown(cause)) => Err(SaveError::Unknown(self.with_path(&cause.into()))),
         }
     }
 
@@ -327,18 +311,6 @@ fn needs_tables(connection: &Connection, owner: FileOwner) -> anyhow::Result<boo
     Ok(!has_tables && application != APPLICATION_ID)
 }
 
-/// Returns what distinguishes the file from a copy of it. The path would differ between containers that share the file.
-#[cfg(unix)]
-fn file_identity(path: &Path) -> std::io::Result<String> {
-    Ok(std::os::unix::fs::MetadataExt::ino(&path.metadata()?).to_string())
-}
-
-/// Returns what distinguishes the file from a copy of it.
-#[cfg(not(unix))]
-fn file_identity(path: &Path) -> std::io::Result<String> {
-    Ok(path.canonicalize()?.display().to_string())
-}
-
 fn serve_reads(connection: &Connection, mut calls: mpsc::Receiver<ReadCall>) {
     while let Some(call) = calls.blocking_recv() {
         call(connection);
@@ -349,64 +321,6 @@ fn read_row(connection: &Connection, sql: &str, id: &StateId) -> Result<Stored, 
     let row = connection.prepare_cached(sql)?.query_row((id.actor, &id.id), |row| row.try_into()).optional()?;
     let (version, state): (i64, Option<Vec<u8>>) = row.unwrap_or_default();
     Ok(Stored { version: version.try_into()?, state: state.map(Bytes::from) })
-}
-
-fn begin<'c>(connection: &'c mut Connection, file: &OpenedFile) -> anyhow::Result<Transaction<'c>> {
-    // SQLite would go on writing to the file that it has open, which the next start does not find.
-    ensure!(
-        file_identity(&file.path).is_ok_and(|identity| identity == file.identity),
-        "the file has been deleted, moved or replaced; restart the process"
-    );
-    Ok(connection.transaction_with_behavior(TransactionBehavior::Immediate)?)
-}
-
-fn serve_writes(mut connection: Connection, file: &OpenedFile, mut calls: mpsc::Receiver<WriteCall>) {
-    while let Some(first) = calls.blocking_recv() {
-        match begin(&mut connection, file) {
-            Ok(transaction) => commit_group(transaction, first, &mut calls),
-            Err(error) => {
-                // Otherwise each queued write would wait for the lock in turn.
-                let queued = std::iter::from_fn(|| calls.try_recv().ok()).take(QUEUED_CALLS_MAX);
-                for call in queued.chain([first]) {
-                    let _ = call.reply.send(Err(SaveError::NotApplied(error.to_string().into())));
-                }
-            }
-        }
-    }
-}
-
-/// Applies `first` and the writes behind it. Even a conflict is reported only after the commit, because its cause may be in it.
-fn commit_group(mut transaction: Transaction<'_>, first: WriteCall, calls: &mut mpsc::Receiver<WriteCall>) {
-    let queued = std::iter::from_fn(|| calls.try_recv().ok());
-    let mut results = Vec::new();
-    let mut size_bytes = 0;
-    for call in [first].into_iter().chain(queued).take(COMMIT_ROWS_MAX) {
-        if call.reply.is_closed() {
-            continue;
-        }
-        let result = (call.operation)(&mut transaction).map_err(|error| SaveError::NotApplied(error.into()));
-        // Some errors, such as a full disk, roll back the whole transaction.
-        if let Err(SaveError::NotApplied(cause)) = &result
-            && transaction.is_autocommit()
-        {
-            for reply in results.into_iter().map(|(reply, _)| reply).chain([call.reply]) {
-                let _ = reply.send(Err(SaveError::NotApplied(cause.to_string().into())));
-            }
-            return;
-        }
-        size_bytes += call.size_bytes;
-        results.push((call.reply, result));
-        if size_bytes >= COMMIT_BYTES_MAX {
-            break;
-        }
-    }
-    let committed = transaction.commit();
-    for (reply, result) in results {
-        let _ = match &committed {
-            Ok(()) => reply.send(result),
-            Err(error) => reply.send(Err(SaveError::Unknown(error.to_string().into()))),
-        };
-    }
 }
 
 /// Returns false for a conflict.
