@@ -97,11 +97,11 @@ async fn events(State(chat): State<Chat>, Query(user): Query<User>) -> impl Into
     ([("x-accel-buffering", "no")], events)
 }
 
-async fn add_post(State(chat): State<Chat>, Json(post): Json<Post>) -> Result<(), (StatusCode, String)> {
+async fn add_post(State(chat): State<Chat>, Json(post): Json<Post>) -> Result<StatusCode, (StatusCode, String)> {
     let posted = Room::at(&chat.client, &()).post(post.name, post.text).once(post.key).await;
-    posted.map_err(|error| match error {
+    posted.map(|()| StatusCode::NO_CONTENT).map_err(|error| match error {
         CallError::Refused(refusal) => (StatusCode::UNPROCESSABLE_ENTITY, refusal.to_string()),
         CallError::NotApplied(_) | CallError::Unknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "try again".to_owned()),
-        _ => (StatusCode::INTERNAL_SERVER_ERROR, "The post has failed.".to_owned()),
+        _ => (StatusCode::UNPROCESSABLE_ENTITY, "The post has failed.".to_owned()),
     })
 }

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use datad_gossip::{durable, durable_actors::Context};
 use serde::{Deserialize, Serialize};
 
-/// Each post saves the whole state, so that has to stay small.
+/// Each post saves the whole state, so that has to stay small. Private lines count apart, or they would empty the room for others.
 const LINES_MAX: usize = 100;
 const TEXT_BYTES_MAX: usize = 2_000;
 const BOT: &str = "bot";
@@ -77,9 +77,11 @@ impl Room {
 
     fn add(&mut self, author: String, text: String, recipient: Option<String>) {
         self.last_number += 1;
+        let is_private = recipient.is_some();
         self.lines.push_back(Line { number: self.last_number, author, text, recipient });
-        if self.lines.len() > LINES_MAX {
-            self.lines.pop_front();
+        let places = (0..self.lines.len()).filter(|place| self.lines[*place].recipient.is_some() == is_private);
+        if let Some(oldest) = places.rev().nth(LINES_MAX) {
+            self.lines.remove(oldest);
         }
     }
 }

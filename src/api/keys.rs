@@ -35,6 +35,9 @@ pub struct Location {
     /// For a pattern or a package: its first 1,000 keys. `children` counts all of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Listed>,
+    /// What else decides whether clients get the key: a deny rule, and copies on members that are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The keys that belong to another key. Each is placed by itself.
@@ -63,7 +66,7 @@ impl Children {
 impl From<crate::client::Location> for Location {
     fn from(location: crate::client::Location) -> Self {
         let crate::client::Location { key, owners, holders, pinned } = location;
-        Self { key, owners, holders: documents(holders), pinned, children: None, keys: Vec::new() }
+        Self { key, owners, holders: documents(holders), pinned, children: None, keys: Vec::new(), notes: Vec::new() }
     }
 }
 
@@ -117,6 +120,9 @@ pub struct Explanation {
     /// For a package of a mirror: its held keys, each of which is placed by itself. The other fields describe one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Listed>,
+    /// What else decides whether clients get the key: a deny rule, and copies on members that are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 impl From<explain::Explanation> for Explanation {
@@ -131,6 +137,7 @@ impl From<explain::Explanation> for Explanation {
             nodes: documents(nodes),
             silent: documents(silent),
             keys: Vec::new(),
+            notes: Vec::new(),
         }
     }
 }

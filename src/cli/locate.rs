@@ -83,6 +83,7 @@ async fn explain(locate: &Locate) -> Result<(), Failure> {
         let hot = if found.extra > 0 { format!(", {} of them because it is hot", found.extra) } else { String::new() };
         let wanted = format!("{} ({}{hot})", found.replicas, found.replicas_from);
         let mut parts = vec![Table::of_pairs([("key", found.key.to_string()), ("replicas", wanted)]).text()];
+        parts.extend_from_slice(&found.notes);
         let mut ring = Table::new(&["ring", "owner", "reason"]);
         for place in &found.places {
             ring.row([with_zone(place.node.as_str(), place.zone.as_ref()), yes_no(place.owner), place.why.clone()]);
@@ -123,13 +124,19 @@ pub(super) async fn locate(locate: &Locate) -> Result<(), Failure> {
                 [format!("{} in total", children.keys)].into_iter().chain(holders).collect::<Vec<_>>().join(", "),
             )
         });
-        let head = Table::of_pairs(pairs.into_iter().chain(children)).text();
+        let notes = location.notes.iter().map(|note| ("note", note.clone()));
+        let head = Table::of_pairs(pairs.into_iter().chain(children).chain(notes)).text();
         if !location.keys.is_empty() {
             let others = location.keys.iter().map(|listed| (&listed.key, &listed.holders));
             return format!("{head}\n\n{}", holdings([(&location.key, &location.holders)].into_iter().chain(others)));
         }
+        if location.holders.is_empty() && !location.notes.is_empty() {
+            return format!("{head}\n\nNo live node holds this key.");
+        }
         if location.holders.is_empty() {
-            return format!("{head}\n\nNo node holds this key; the first request will fetch it.");
+            return format!(
+                "{head}\n\nNo node holds this key; the first request will fetch it. To search by a prefix, append a *."
+            );
         }
         let mut table = Table::new(&["node", "state"]);
         for holding in &location.holders {

@@ -471,13 +471,14 @@ impl Client {
         let members = view.ring().nodes().iter().map(|name| (name.clone(), weight(name)));
         let zone_of = |name: &NodeName| zones.get(name).or(view.zone_of(name)).cloned();
         let mut forecaster = Forecaster::new(view.ring().clone(), members, change)
-            .with_zones(zone_of, self.shared.context.config.replicas);
+            .with_zones(zone_of, self.shared.context.config.replicas)
+            .with_dead(view.members().map(|member| member.name.clone()).filter(|name| !view.is_alive(name)));
         let mut pages = pin!(pages(&self.shared.ports.registry, None, self.shared.context.limits.page_keys));
         while let Some(page) = pages.next().await {
             let page = page.map_err(|_| ForecastError::Interrupted)?;
             for key in page.keys.iter() {
                 forecaster.add(key, self.shared.lookup.policy.replicas(key));
-                forecaster.add_holders(&self.nodes_for_key(key));
+                forecaster.add_holders(self.shared.lookup.all_with_copy(key));
             }
         }
         let sizes = self.sizes(forecaster.sample().cloned().collect()).await;

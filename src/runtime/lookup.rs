@@ -86,6 +86,11 @@ impl Lookup {
         self.index.lookup(key, |holders| holders.map(|(name, state)| (name.clone(), state)).collect())
     }
 
+    /// The members that have some version of `key`, the dead included.
+    pub(crate) fn all_with_copy(&self, key: &Key) -> Vec<NodeName> {
+        self.holders(key).into_iter().filter(|(_, state)| state.is_there()).map(|(name, _)| name).collect()
+    }
+
     /// Live members that hold `key` ready, in no particular order; without allocation for up to
     /// four.
     pub(crate) fn ready_holders(&self, key: &Key) -> Names {

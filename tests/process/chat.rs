@@ -139,6 +139,20 @@ async fn behind_nginx_a_guest_loses_no_line_and_leaks_no_secret() {
     let text = guest.text().await;
     assert!(text.matches("while it is down").count() == 1 && text.contains("secret-1"), "{text}");
 
+    guest.run("asked = 0; plain = fetch; fetch = (...given) => (asked++, plain(...given))").await;
+    for obstacle in ["login", "limit"] {
+        guest.run(&format!("document.cookie = 'nginx={obstacle}'; asked = 0")).await;
+        say(&mut guest, &format!("behind a {obstacle}")).await;
+        guest.until("asked > 1").await;
+        guest.run("document.cookie = 'nginx=open'").await;
+        guest.until_text("lines", &format!("behind a {obstacle}")).await;
+    }
+
+    for number in 0..101 {
+        say(&mut guest, &format!("/tell dan private {number}")).await;
+    }
+    guest.until_text("lines", "private 100").await;
+    guest.until("lines.innerText.includes('hello') && !lines.innerText.includes('private 0')").await;
     for number in 0..40 {
         say(&mut guest, &format!("line {number}")).await;
     }
@@ -146,7 +160,8 @@ async fn behind_nginx_a_guest_loses_no_line_and_leaks_no_secret() {
     guest.go(&format!("http://127.0.0.1:{}/?name=carl", nginx.port)).await;
     guest.until_text("name", "carl").await;
     guest.until_text("lines", "line 39").await;
-    assert!(!guest.text().await.contains("secret-"));
+    let text = guest.text().await;
+    assert!(!text.contains("secret-") && !text.contains("private 100"), "{text}");
     guest.until_in_view("#lines > :last-child").await;
     guest.until_in_view("#text").await;
     guest.prefer_dark().await;

@@ -98,11 +98,25 @@ async fn the_page_finds_what_the_commands_find_and_says_when_a_list_is_cut() {
     browser.until_text("planned", warning).await;
     browser.until_in_view("#forecast").await;
 
+    cluster.nodes[0].ask(&["deny", "f2.*", "--reason", "100%25 bad"]).await.unwrap();
+    locate(&mut browser, "f2.txt").await;
+    browser.until_text("explained", "is denied by the operator of this cache: 100%25 bad").await;
+    assert!(cluster.nodes[0].ask(&["locate", "f2.txt"]).await.unwrap().contains("is denied"));
+
+    let keys = cluster.nodes[0].ask(&["locate", "many/*"]).await.unwrap();
+    let row_of_n2 = keys.lines().find(|line| line.starts_with("many/") && line.contains(" n2 ")).unwrap();
+    let lost = row_of_n2.split(' ').next().unwrap();
     locate(&mut browser, "../status").await;
     browser.until_text("answer", "a . or .. component").await;
     cluster.nodes[1].kill9();
     browser.until_text("health", "n2 is dead").await;
-    assert!(cluster.nodes[0].ask(&["plan", "--without", "n1"]).await.unwrap().contains("are on n1;"));
+    browser.until_text("forecast", "The members have changed").await;
+    browser.until("without.value == 'without=n2'").await;
+    locate(&mut browser, lost).await;
+    browser.until_text("explained", "n2 has a copy, but is down").await;
+    let of_live = cluster.nodes[0].ask(&["plan", "--without", "n1"]).await.unwrap();
+    assert!(of_live.contains("are on n1;") && of_live.contains("n2 is down"), "{of_live}");
+    assert!(cluster.nodes[0].ask(&["plan", "--without", "n2"]).await.unwrap().contains("are on n2;"));
 }
 
 #[tokio::test]
@@ -133,6 +147,9 @@ async fn behind_nginx_the_page_follows_crashes_and_keeps_the_selection() {
     browser.until_text("events", "after-the-restart").await;
     browser.until("!following.innerText && document.activeElement == kept && getSelection().toString() == 'a'").await;
 
+    browser.run("document.cookie = 'nginx=login'").await;
+    browser.until_text("health", "a proxy has redirected the request").await;
+    browser.run("document.cookie = 'nginx=open'").await;
     cluster.nodes[0].signal(Signal::STOP);
     browser.until_text("health", "this node is unreachable (no response)").await;
 }

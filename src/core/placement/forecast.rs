@@ -77,6 +77,8 @@ pub(crate) struct Forecaster {
     /// The weights after the change.
     weights: BTreeMap<NodeName, u32>,
     leaving: BTreeSet<NodeName>,
+    /// Except for the leaving ones.
+    dead: BTreeSet<NodeName>,
     /// The keys that only leaving members hold, and those members.
     stranded: (u64, BTreeSet<NodeName>),
     warnings: Vec<String>,
@@ -103,6 +105,7 @@ impl Forecaster {
             now,
             then,
             leaving: change.without.iter().filter(|name| !weights.contains_key(*name)).cloned().collect(),
+            dead: BTreeSet::new(),
             stranded: Default::default(),
             weights,
             warnings: Vec::new(),
@@ -165,11 +168,20 @@ impl Forecaster {
         }
     }
 
-    /// Takes in the members that have a copy of a key. They need not be its owners.
-    pub(crate) fn add_holders(&mut self, holders: &[NodeName]) {
+    /// Names the members that are down. Their copies save no key, and they can take none.
+    pub(crate) fn with_dead(mut self, dead: impl Iterator<Item = NodeName>) -> Self {
+        self.dead = dead.filter(|name| !self.leaving.contains(name)).collect();
+        let warning = |name: &NodeName| format!("{name} is down, so it gets its copies only if it returns");
+        self.warnings.extend(self.dead.iter().filter(|name| self.weights.contains_key(*name)).map(warning));
+        self
+    }
+
+    /// Takes in the members that have a copy of a key, dead or alive. They need not be its owners.
+    pub(crate) fn add_holders(&mut self, mut holders: Vec<NodeName>) {
+        holders.retain(|holder| !self.dead.contains(holder));
         if !holders.is_empty() && holders.iter().all(|holder| self.leaving.contains(holder)) {
             self.stranded.0 += 1;
-            self.stranded.1.extend(holders.iter().cloned());
+            self.stranded.1.extend(holders);
         }
     }
 
@@ -211,7 +223,7 @@ impl Forecaster {
         }
         let holders = Vec::from_iter(holders.iter().map(NodeName::as_str)).join(", ");
         (*count > 0).then(|| {
-            format!("the only copies of {keys} are on {holders}; use `drain` for the removal, or only the origin will have those")
+            format!("the only copies of {keys} are on {holders}; `drain` a member while it runs, or only the origin will have those")
         })
     }
 }

@@ -36,7 +36,8 @@ use crate::{
     },
     key::Key,
     operations::{self, key_sets},
-    provider::{Block, Mount},
+    provider::{Block, Mount, deny::Rule},
+    runtime::denials::rule_for,
 };
 
 const KEYS_DEFAULT: usize = 1_000;
@@ -243,9 +244,10 @@ pub(super) async fn locate(
     Extension(principal): Extension<Principal>,
     Parameters(LocateParams { explain }): Parameters<LocateParams>,
 ) -> Result<Response, Problem> {
+    let notes = notes_on(&state.client, &key);
     if explain {
         let _permit = state.admin_limits.explanations.acquire().await?;
-        return Ok(json_response(explanation(&state, &key).await));
+        return Ok(json_response(api::Explanation { notes, ..explanation(&state, &key).await }));
     }
     let client = &state.client;
     let has_wildcards = is_pattern(&key);
@@ -262,7 +264,16 @@ pub(super) async fn locate(
         |child: &&Key| (has_wildcards || state.transport.mount_of(child).is_some()) && Block::parse(child).is_none();
     let keys = children.iter().filter(is_listed).take(KEYS_DEFAULT).map(|key| with_holders(client, key)).collect();
     let children = api::Children::count(children.iter().map(|child| state.client.nodes_for_key(child)));
-    Ok(json_response(api::Location { children, keys, ..state.client.locate(&key).into() }))
+    Ok(json_response(api::Location { children, keys, notes, ..state.client.locate(&key).into() }))
+}
+
+fn notes_on(client: &Client, key: &Key) -> Vec<String> {
+    let shared = client.shared();
+    let rules = shared.lookup.policy.denied.load();
+    let denial = rule_for(&shared.context, &shared.lookup, &rules, key).map(Rule::explain);
+    let view = shared.lookup.view.load();
+    let down = shared.lookup.all_with_copy(key).into_iter().filter(|name| !view.is_alive(name));
+    denial.into_iter().chain(down.map(|name| format!("{name} has a copy, but is down"))).collect()
 }
 
 /// Explains `key`. The key of a package may have no copy itself, and then its index or another held key stands in for it.

@@ -1,4 +1,5 @@
-//! A real nginx in front of one server, with nothing but `proxy_pass`.
+//! A real nginx in front of one server, with nothing but `proxy_pass`. A request with the cookie `nginx=login` or `nginx=limit` gets a
+//! redirect to a login page, or 429.
 
 use std::process::Stdio;
 
@@ -24,7 +25,15 @@ impl Nginx {
             ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path temp;")).concat();
         let settings = format!(
             "daemon off; master_process off; pid nginx.pid; events {{}}
-            http {{ {paths} access_log off; server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://{address}; }} }} }}"
+            http {{ {paths} access_log off; server {{
+                listen 127.0.0.1:{port};
+                location = /login {{ return 200 'Sign in'; }}
+                location / {{
+                    if ($cookie_nginx = login) {{ return 302 /login; }}
+                    if ($cookie_nginx = limit) {{ return 429; }}
+                    proxy_pass http://{address};
+                }}
+            }} }}"
         );
         std::fs::write(folder.path().join("nginx.conf"), settings).unwrap();
         let mut command = Command::new("/usr/sbin/nginx");
