@@ -413,7 +413,8 @@ postgres() {
   ignored_tests 'test(a_thousand_actors_leave_few_sessions) | test(behind_pgpool)'
 }
 
-# The suite for stores passes on SQLite beside sqlx. Its 0.8 needs the oldest rusqlite that we accept; tests/run has the newest.
+# The suite for stores passes on SQLite beside sqlx, whose transactions send messages.
+# Its 0.8 needs the oldest rusqlite that we accept; tests/run has the newest.
 sqlx() {
   local folder=$PWD/target/sqlx
   mkdir -p "$folder/src"
@@ -426,7 +427,8 @@ edition = "2024"
 
 [dependencies]
 datad-gossip = { path = "$PWD", default-features = false, features = ["sqlite"] }
-sqlx = { version = "$version", features = ["postgres", "runtime-tokio"] }
+sqlx = { version = "$version", features = ["postgres", "sqlite", "runtime-tokio"] }
+serde = { version = "1", features = ["derive"] }
 tempfile = "3"
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 
