@@ -35,7 +35,7 @@ pub struct Location {
     /// For a pattern or a package: its first 1,000 keys. `children` counts all of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Listed>,
-    /// What else decides whether clients get the key: a deny rule, and copies on members that are down.
+    /// What keeps clients from the key: a deny rule, or that all its copies are on members that are down.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -120,7 +120,7 @@ pub struct Explanation {
     /// For a package of a mirror: its held keys, each of which is placed by itself. The other fields describe one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Listed>,
-    /// What else decides whether clients get the key: a deny rule, and copies on members that are down.
+    /// What keeps clients from the key: a deny rule, or that all its copies are on members that are down.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

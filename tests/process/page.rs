@@ -65,7 +65,8 @@ async fn locate(browser: &mut Browser, text: &str) {
 #[tokio::test]
 async fn the_page_finds_what_the_commands_find_and_says_when_a_list_is_cut() {
     let upstream = Upstream::start().await;
-    let mut cluster = Cluster::start(2, &format!("{QUICK}replicas = 1\n"), &["--files", &upstream.files_url()]).await;
+    let settings = QUICK.replace("repair_delay = \"3s\"", "repair_delay = \"1h\"") + "replicas = 1\n";
+    let mut cluster = Cluster::start(2, &settings, &["--files", &upstream.files_url()]).await;
     let port = cluster.nodes[0].http;
     for name in (0..210).map(|number| format!("many/{number}")).chain(["f1.txt", "f2.txt", "q"].map(str::to_owned)) {
         upstream.put_file(&name, "content", "text/plain");

@@ -271,9 +271,10 @@ fn notes_on(client: &Client, key: &Key) -> Vec<String> {
     let shared = client.shared();
     let rules = shared.lookup.policy.denied.load();
     let denial = rule_for(&shared.context, &shared.lookup, &rules, key).map(Rule::explain);
+    let holders = shared.lookup.all_with_copy(key);
     let view = shared.lookup.view.load();
-    let down = shared.lookup.all_with_copy(key).into_iter().filter(|name| !view.is_alive(name));
-    denial.into_iter().chain(down.map(|name| format!("{name} has a copy, but is down"))).collect()
+    let down = if holders.iter().any(|name| view.is_alive(name)) { Vec::new() } else { holders };
+    denial.into_iter().chain(down.iter().map(|name| format!("{name} has a copy, but is down"))).collect()
 }
 
 /// Explains `key`. The key of a package may have no copy itself, and then its index or another held key stands in for it.
