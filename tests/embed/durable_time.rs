@@ -159,3 +159,29 @@ async fn a_jump_of_the_clock_replays_no_ticks() {
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
+
+#[test]
+fn messages_to_two_variants_with_the_same_json_cannot_be_prepared() {
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Contact {
+        Email(String),
+        Phone(String),
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Inbox(u64);
+
+    #[durable(name = "inbox", id = Contact)]
+    impl Inbox {
+        async fn add(&mut self) {
+            self.0 += 1;
+        }
+    }
+
+    for id in [Contact::Email("1".to_owned()), Contact::Email("1".to_owned()), Contact::Phone("2".to_owned())] {
+        PreparedMessage::to::<Inbox>(&id).add().unwrap();
+    }
+    let error = PreparedMessage::to::<Inbox>(&Contact::Phone("1".to_owned())).add().unwrap_err();
+    assert!(error.to_string().contains("would share one actor"), "{error}");
+}

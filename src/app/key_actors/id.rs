@@ -4,7 +4,7 @@ use std::{
     any::type_name,
     hash::BuildHasher,
     mem::{Discriminant, discriminant},
-    sync::atomic::Ordering::Relaxed,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use foldhash::quality::FixedState;
@@ -50,17 +50,26 @@ pub(crate) fn key_of(
     actor: &'static str,
     id: &(impl IdType + ?Sized),
 ) -> Result<(Key, Option<IdShape>), String> {
-    let (key, shape) = key_without_node(id)?;
-    if let Some(variant) = id.variant_hash() {
-        check_variant(client, actor, &key.unescape(), variant)?;
-    }
-    Ok((key, shape))
+    checked_key(&client.shared().context.services.id_variants, actor, id)
 }
 
-/// Like [`key_of`], without comparing the id with those that a node has had.
-pub(crate) fn key_without_node(id: &(impl IdType + ?Sized)) -> Result<(Key, Option<IdShape>), String> {
+/// Like [`key_of`], but compares the id with the others that this process has had without a node.
+pub(crate) fn key_without_node<Id: IdType + ?Sized>(id: &Id) -> Result<(Key, Option<IdShape>), String> {
+    static VARIANTS: [AtomicU64; 4_096] = [const { AtomicU64::new(0) }; _];
+    // A process may have several versions of an actor type, with different types of ids.
+    checked_key(&VARIANTS, type_name::<Id>(), id)
+}
+
+fn checked_key(
+    variants: &[AtomicU64],
+    scope: &str,
+    id: &(impl IdType + ?Sized),
+) -> Result<(Key, Option<IdShape>), String> {
     let json = serde_json::to_string(id).map_err(|error| unusable(&error))?;
     let key = Key::escape(&json).map_err(|error| unusable(&error))?;
+    if let Some(variant) = id.variant_hash() {
+        check_variant(variants, scope, &json, variant)?;
+    }
     if !json.starts_with(['{', '[']) {
         return Ok((key, None));
     }
@@ -68,10 +77,9 @@ pub(crate) fn key_without_node(id: &(impl IdType + ?Sized)) -> Result<(Key, Opti
     Ok((key, shape))
 }
 
-/// Fails if this node has lately had the same JSON from another variant.
-fn check_variant(client: &Client, actor: &str, json: &str, variant: u32) -> Result<(), String> {
-    let slots = &client.shared().context.services.id_variants;
-    let hash = FixedState::default().hash_one((actor, json));
+/// Fails if `slots` have lately had the same JSON from another variant.
+fn check_variant(slots: &[AtomicU64], scope: &str, json: &str, variant: u32) -> Result<(), String> {
+    let hash = FixedState::default().hash_one((scope, json));
     let slot = &slots[hash as usize % slots.len()];
     let entry = hash & !0xffff | u64::from(variant & 0xffff);
     let former = slot.load(Relaxed);
