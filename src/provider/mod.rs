@@ -176,9 +176,9 @@ pub trait Provider: Send + Sync + 'static {
 
     // Wrapping
 
-    /// Returns the provider that this one wraps. Optional methods that the wrapper does not implement under either name then
-    /// call that provider, including methods that later releases add. Without this, a wrapper of `Git` or `Mirror` loses
-    /// validation, and serves outdated data.
+    /// Returns the provider that this one wraps. Optional methods that the wrapper does not implement then call that provider,
+    /// including methods that later releases add. Without this, the updates of a wrapped `Git`, `Mirror` or expiring `Files` fail,
+    /// because the node could not check their copies against the origin.
     ///
     /// These methods would give clients data without a call of the wrapper's [`serve`](Self::serve), so they are not delegated:
     /// [`head_from_origin`](Self::head_from_origin), [`serve_part`](Self::serve_part), [`cached`](Self::cached),
@@ -186,6 +186,12 @@ pub trait Provider: Send + Sync + 'static {
     /// The same holds for [`scoped`](Self::scoped), which bypasses the wrapper's [`update`](Self::update).
     fn inner(&self) -> Option<&dyn Provider> {
         None
+    }
+
+    /// Returns whether the optional methods for `key` lead to `Git`, `Files` or `Mirror`.
+    #[doc(hidden)]
+    fn is_built_in(&self, key: &Key) -> bool {
+        self.inner().is_some_and(|inner| inner.is_built_in(key))
     }
 
     // Naming keys

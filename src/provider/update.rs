@@ -75,6 +75,9 @@ pub struct UpdateContext {
     may_split: bool,
     /// Whether the first copy may be [partial](super::Scoped::is_partial).
     pub(crate) may_be_partial: bool,
+    /// Whether a built-in provider that gets this update is behind a wrapper without `Provider::inner`.
+    #[cfg_attr(not(any(feature = "files", feature = "git")), expect(dead_code))]
+    pub(crate) hides_built_in: bool,
     /// Whether serving from the local copy has failed.
     pub(crate) is_suspect: bool,
     /// The content to store, if the cluster has computed it.
@@ -100,8 +103,6 @@ struct Counted {
     readable: watch::Sender<bool>,
     /// Whether the update runs code that cannot report progress.
     is_silent: OnceLock<()>,
-    /// Whether the update has reached a built-in provider that relies on validation.
-    validates: OnceLock<()>,
     download: Mutex<Option<Download>>,
 }
 
@@ -176,6 +177,7 @@ impl UpdateContext {
             is_damaged: false,
             may_split: false,
             may_be_partial: false,
+            hides_built_in: false,
             is_suspect: false,
             derived: None,
             wanted_parts: Vec::new(),
@@ -184,14 +186,12 @@ impl UpdateContext {
         }
     }
 
-    /// Lets the provider suite find a wrapper that hides the caller's validation.
+    /// Fails if the node does not reach the calling provider through `Provider::inner`. It would serve the copy unchecked for ever.
     #[cfg(any(feature = "files", feature = "git"))]
-    pub(crate) fn note_validates(&self) {
-        let _ = self.progress.0.validates.set(());
-    }
-
-    pub(crate) fn validates(&self) -> bool {
-        self.progress.0.validates.get().is_some()
+    pub(crate) fn require_validation(&self) -> Result<(), super::UpdateError> {
+        const REASON: &str = "the node's provider wraps Git, Files or Mirror, and would serve outdated data; \
+            return the wrapped provider from `Provider::inner`";
+        if self.hides_built_in { Err(super::UpdateError::Failed(REASON.to_owned())) } else { Ok(()) }
     }
 
     /// Returns why the update runs.

@@ -233,6 +233,10 @@ impl Provider for ByPrefix {
         self.of(key).cached(key, request)
     }
 
+    fn is_built_in(&self, key: &Key) -> bool {
+        self.of(key).is_built_in(key)
+    }
+
     fn passes_through(&self, key: &Key) -> bool {
         self.of(key).passes_through(key)
     }

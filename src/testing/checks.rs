@@ -1,6 +1,6 @@
 //! The checks, ordered so that each relies only on earlier ones.
 
-use std::{io::Write, time::Duration};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 
@@ -38,7 +38,6 @@ impl<T> Under for Result<T, BrokenRule> {
 pub(super) fn check(suite: &ProviderSuite) -> BoxFuture<'_, Result<(), BrokenRule>> {
     Box::pin(async move {
         holds_what_was_updated(suite).await?;
-        warn_of_hidden_provider(suite).await?;
         may_be_repeated(suite).await?;
         fails_without_trace(suite).await?;
         copies_from_peers(suite).await?;
@@ -75,20 +74,6 @@ async fn holds_what_was_updated(suite: &ProviderSuite) -> Result<(), BrokenRule>
         for other in &suite.keys[place + 1..] {
             has(other, true, Rule::RemovesKeys, &format!("after the removal of {key}")).await?;
         }
-    }
-    Ok(())
-}
-
-/// Warns instead of failing, because a wrapper may forward every method by hand.
-async fn warn_of_hidden_provider(suite: &ProviderSuite) -> Result<(), BrokenRule> {
-    const WARNING: &str = "warning: this provider wraps Git or Mirror but does not implement Provider::inner. Unless it \
-        forwards every method, including freshness, validate and mount_of, it loses validation and serves outdated data.";
-    let opened = suite.open_empty().await?;
-    let context = from_origin();
-    let _ = opened.update(&suite.keys[0], context.clone()).await?;
-    if context.validates() && opened.provider.inner().is_none() && !suite.is_built_in {
-        // The test harness would capture `eprintln!`.
-        let _ = writeln!(std::io::stderr(), "{WARNING}");
     }
     Ok(())
 }

@@ -16,7 +16,7 @@
 //!
 //! The closure opens the provider on a folder, as a starting node does. The suite calls it many times, on empty folders
 //! and on crash snapshots. It panics at the first violation, with the [`Rule`], the expected result and the actual one.
-//! It prints a warning for a wrapper of `Git` or `Mirror` that lacks [`Provider::inner`].
+//! A wrapper of `Git`, `Files` or `Mirror` that lacks [`Provider::inner`] fails it.
 //!
 //! The suite does not simulate power loss: unsynced writes survive. For that, and for cluster faults, use `Simulation`
 //! in the `datad-sim` crate.
@@ -68,7 +68,6 @@ where
         ask: Box::new(|key| Request::get(path_of(key)).body(empty()).expect("a key is a path")),
         judge: None,
         first: Default::default(),
-        is_built_in: std::any::type_name::<P>().starts_with(concat!(env!("CARGO_CRATE_NAME"), "::")),
         is_volatile: false,
         timeout: TIMEOUT,
     }

@@ -55,8 +55,9 @@ impl Opened<'_> {
     pub(super) async fn update(
         &self,
         key: &Key,
-        context: UpdateContext,
+        mut context: UpdateContext,
     ) -> Result<Result<(), UpdateError>, BrokenRule> {
+        context.hides_built_in = !self.provider.is_built_in(key);
         self.suite.within(&format!("update({key})"), self.provider.update(key, context)).await
     }
 

@@ -33,7 +33,6 @@ pub struct ProviderSuite {
     pub(super) judge: Option<Judge>,
     /// The first body for each key. Without a judge, later ones must equal it.
     pub(super) first: Mutex<BTreeMap<Key, Bytes>>,
-    pub(super) is_built_in: bool,
     pub(super) is_volatile: bool,
     pub(super) timeout: Duration,
 }

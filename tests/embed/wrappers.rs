@@ -1,20 +1,22 @@
 //! A wrapper needs only the required methods and `inner`.
 
-use std::{process::Command, sync::Arc};
+use std::sync::Arc;
 
 use datad_gossip::{
     key::{Key, KeyError},
     provider::{
-        Body, BoxStream, Freshness, MissPolicy, Provider, ProviderError, ServeError, UpdateContext, UpdateError,
+        Body, BoxStream, Bytes, Freshness, MissPolicy, Provider, ProviderError, ServeError, UpdateContext, UpdateError,
         async_trait, empty,
     },
     providers::{
-        FilesConfig, Git, GitConfig,
+        Files, FilesConfig, Git, GitConfig,
         mirror::{Mirror, MirrorConfig, MirrorKind},
     },
-    testing::provider_suite,
+    testing::{Cluster, provider_suite},
 };
 use http::{Request, Response, request::Parts};
+use http_body_util::BodyExt;
+use tower::ServiceExt;
 
 use crate::provider_suite::git;
 
@@ -106,13 +108,28 @@ async fn a_minimal_wrapper_of_git_validates() {
 }
 
 #[tokio::test]
-async fn the_suite_warns_of_a_wrapper_without_inner() {
-    const CHILD: &str = "WRAPPER_TEST_CHILD";
-    if std::env::var_os(CHILD).is_some() {
-        return assert!(!wrap_git(Hiding).await.0);
-    }
-    let child = Command::new(std::env::current_exe().unwrap()).arg("the_suite_warns").env(CHILD, "1").output().unwrap();
-    assert!(child.status.success() && String::from_utf8_lossy(&child.stderr).contains("Provider::inner"), "{child:?}");
+async fn a_wrapper_of_git_without_inner_fails_the_suite() {
+    assert_eq!(wrap_git(Hiding).await, (false, false));
+}
+
+/// Returns the content of the file `a`, through a node whose provider wraps a directory.
+async fn read_through(wrap: fn(Arc<dyn Provider>) -> Arc<dyn Provider>) -> Result<Bytes, String> {
+    let (origin, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    std::fs::write(origin.path().join("a"), "content").unwrap();
+    let files = Files::open(FilesConfig::new(origin.path().to_str().unwrap(), data.path())).unwrap();
+    let provider = wrap(Arc::new(files));
+    let cluster = Cluster::start(1, move |_, node| node.provider(provider.clone())).await.unwrap();
+    let response = cluster.client(0).transport().oneshot(Request::get("/a").body(empty()).unwrap()).await;
+    Ok(response.map_err(|error| error.to_string())?.into_body().collect().await.unwrap().to_bytes())
+}
+
+#[tokio::test]
+async fn a_node_stores_no_copy_that_a_wrapper_would_keep_it_from_checking() {
+    assert_eq!(read_through(|files| Arc::new(Minimal(files))).await.unwrap(), "content");
+    let error = read_through(|files| Arc::new(Hiding(files))).await.unwrap_err();
+    assert!(error.contains("Provider::inner"), "{error}");
+    let nested = read_through(|files| Arc::new(Minimal(Arc::new(Hiding(files))))).await.unwrap_err();
+    assert!(nested.contains("Provider::inner"), "{nested}");
 }
 
 #[tokio::test]

@@ -506,6 +506,7 @@ async fn update_once(
     let parent_holders = provider.parent_of(key).map(|parent| parent_holders(parts, &**provider, &parent));
     let mut context = context.with_parent_holders(parent_holders.unwrap_or_default());
     context.derived = parts.routing.derived().get(key, parts.context.uptime()).cloned();
+    context.hides_built_in = !provider.is_built_in(key);
     context.is_suspect = !parts.lookup.own_claim(key).is_some_and(HolderState::has_it);
     context.may_be_partial = (*reason, &task.work)
         == (UpdateReason::Request, &Work::Ensure { origin: OriginAccess::Cached })

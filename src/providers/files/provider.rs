@@ -116,6 +116,10 @@ impl Provider for Files {
         self.cached_object(key, request)
     }
 
+    fn is_built_in(&self, _key: &Key) -> bool {
+        true
+    }
+
     fn passes_through(&self, _key: &Key) -> bool {
         !matches!(self.source, Source::Code(_))
     }
@@ -131,6 +135,9 @@ impl Provider for Files {
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.check(key)?;
+        if (self.freshness)(key) != Freshness::Any {
+            context.require_validation()?;
+        }
         if context.peers().is_empty() {
             if matches!(self.source, Source::Code(_)) {
                 context.note_silent();

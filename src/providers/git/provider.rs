@@ -140,6 +140,10 @@ impl Provider for Git {
         self.origin_settings.clone()
     }
 
+    fn is_built_in(&self, _key: &Key) -> bool {
+        true
+    }
+
     fn passes_through(&self, key: &Key) -> bool {
         Pointer::of(key).is_some()
     }
@@ -156,7 +160,7 @@ impl Provider for Git {
         // With a maximum age, no check would notice what is missing.
         context.may_be_partial &= self.freshness.max_age(key).is_zero();
         self.origin.allowed(&self.acl_key(key))?;
-        context.note_validates();
+        context.require_validation()?;
         let resource = self.resource(key);
         let changed = match context.peers() {
             [] => counting_cpu_time(&context, resource.fetch(&context)).await?,

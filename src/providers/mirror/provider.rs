@@ -340,7 +340,7 @@ impl Provider for Mirror {
 
     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
         self.engine.check(&self.file_of(key))?;
-        context.note_validates();
+        context.require_validation()?;
         if !context.peers().is_empty() {
             return self.files.update(key, context).await;
         }
