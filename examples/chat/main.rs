@@ -4,6 +4,10 @@
 //! cargo run --no-default-features --features gateway,sqlite --example chat -- target/chat.db
 //! ```
 //!
+//! Behind nginx, a stream needs the header `x-accel-buffering: no`. A browser notices a server that hangs only by missing events, so
+//! some are sent regularly. Over HTTP/1.1, its tabs share six connections, so a hidden tab closes its stream. A tab keeps a line in
+//! its storage until it is acknowledged.
+//!
 //! A second argument is the HTTP address. For several processes on the same file, set the `DATAD_*` variables of `docs/deployment.md`.
 
 mod room;

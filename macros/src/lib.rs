@@ -34,6 +34,8 @@ use self::{block::Block, options::Kind};
 ///
 /// It adds `Cart::at(&client, &id)`, which returns the handle. It passes the block's constants and `fn merge` on to
 /// `methods::InMemory`. `#[stored_as = "name"]` keeps the former name of a method or an argument.
+///
+/// A method may have any name. If you take `at`, get the handle with `CartHandle::from(client.in_memory(id))`.
 #[proc_macro_attribute]
 pub fn actor(arguments: TokenStream, item: TokenStream) -> TokenStream {
     expand(Kind::InMemory, arguments.into(), item.into()).into()
@@ -51,6 +53,17 @@ pub fn actor(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// It adds `Account::at(&client, &id)`, which returns the handle. It passes the block's constants and `fn migrate` on to
 /// `Durable`. `#[stored_as = "name"]` keeps the former name of a method or an argument. `#[summary]` marks the method whose
 /// result SQL queries see, such as `fn summary(&self) -> impl Serialize`.
+///
+/// # What is stored
+///
+/// Messages, timers and the outcomes of idempotency keys contain **the names of methods and arguments**. Their order has no meaning,
+/// and leading underscores of an argument do not count. Each is stored as JSON, or as CBOR of the same shape:
+///
+/// | what | form |
+/// | --- | --- |
+/// | a request | `{"withdraw":{"amount":30}}`, or `{"balance":{}}` without arguments |
+/// | a reply | `{"withdraw":70}` |
+/// | a refusal | `{"$error":{"Refused":{"Json":"{\"by\":20}"}}}`. One that JSON would change or inflate has `Cbor` instead, with a zero byte and its CBOR |
 #[proc_macro_attribute]
 pub fn durable(arguments: TokenStream, item: TokenStream) -> TokenStream {
     expand(Kind::Durable, arguments.into(), item.into()).into()

@@ -1,3 +1,9 @@
+# In labels, annotations and nodeSelector, and in the value of a variable or toleration, integers and booleans become strings.
+# Quote anything that YAML would alter, such as "1.10", "007" or "yes". Values are not evaluated as templates.
+#
+# As a subchart, this accepts `enabled` for a dependency's `condition`. It accepts any `global` values but reads none, so set
+# imagePullSecrets and storage.className here. Helm 4 drops a null in the parent's own values.yaml; pass it with --values.
+
 # Required: where you pushed the image from ops/release, such as registry.example/datad-gossip:VERSION.
 image: ""
 # Always, IfNotPresent or Never. Default: Kubernetes chooses by the tag.

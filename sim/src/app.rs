@@ -52,6 +52,54 @@ impl App {
     /// Adds an outside service, such as a payment API or an SQL database. `create` makes its state once for each run, and machines call
     /// it through [`Env::service`].
     ///
+    /// Its calls are atomic, and suffer the faults of the database at the same time. Triggers aim at each service alone.
+    /// This test has a payment API, and real SQL on SQLite (the crate `rusqlite`, with its feature `bundled`). It fails, because
+    /// a crash or a lost reply after the charge leaves no order:
+    ///
+    /// ```should_panic
+    /// use std::time::Duration;
+    ///
+    /// use datad_sim::{App, Env};
+    /// use rusqlite::Connection;
+    ///
+    /// #[derive(Default)]
+    /// struct Payments {
+    ///     charged: Vec<i64>,
+    /// }
+    ///
+    /// fn open_database() -> Connection {
+    ///     let sql = Connection::open_in_memory().unwrap();
+    ///     sql.execute_batch("CREATE TABLE orders (id INTEGER PRIMARY KEY)").unwrap();
+    ///     sql
+    /// }
+    ///
+    /// async fn order(env: &Env, id: i64) -> anyhow::Result<()> {
+    ///     env.service::<Payments>("payments").write("charge", move |api| api.charged.push(id)).await?;
+    ///     let insert = move |sql: &mut Connection| sql.execute("INSERT INTO orders VALUES (?1)", [id]);
+    ///     env.service("sql").write("insert order", insert).await??;
+    ///     Ok(())
+    /// }
+    ///
+    /// App::new(|node, _| node)
+    ///     .service("payments", Payments::default)
+    ///     .service("sql", open_database)
+    ///     .workload(async |_, env| {
+    ///         while env.is_running() {
+    ///             let _ = order(&env, env.unique_id() as i64).await;
+    ///             env.think(Duration::from_secs(1)).await;
+    ///         }
+    ///     })
+    ///     .finally(async |_, env| {
+    ///         let charges = env.service::<Payments>("payments").peek(|api| api.charged.len());
+    ///         let count = |sql: &Connection| sql.query_row("SELECT count(*) FROM orders", [], |row| row.get(0));
+    ///         assert_eq!(env.service("sql").peek(count), Ok(charges as i64));
+    ///     })
+    ///     .sweep(1..20);
+    /// ```
+    ///
+    /// All machines share the one connection, so begin and commit an SQL transaction within one `write`. SQLite's `CURRENT_TIMESTAMP` follows
+    /// the run. Its `random()` does not repeat, so pass `env.random` as a parameter.
+    ///
     /// # Panics
     /// The name is taken.
     pub fn service<S: Send + 'static>(mut self, name: &str, create: impl Fn() -> S + Send + Sync + 'static) -> Self {
@@ -89,6 +137,22 @@ impl App {
 
     /// Starts each run with the set-up and the workloads of `old`, and replaces them in a rolling restart. If `old` has no workload,
     /// its machines run those of this version. Its services, preparations, final checks and situations are added to this version's.
+    ///
+    /// ```no_run
+    /// use datad_gossip::Cache;
+    /// use datad_sim::{App, Faults};
+    ///
+    /// fn release(version: u16) -> App {
+    ///     let cache = Cache::<u8, u16>::builder("pages").version(version);
+    ///     let cache = cache.loader(move |_, _| async move { anyhow::Ok(Some(version)) });
+    ///     let registered = cache.clone();
+    ///     App::new(move |node, _| node.cache(&registered)).workload(async move |_, _| {
+    ///         assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some(&version));
+    ///     })
+    /// }
+    ///
+    /// release(2).upgrade_from(release(1)).faults(Faults::Deployments).sweep(1..20);
+    /// ```
     pub fn upgrade_from(mut self, old: Self) -> Self {
         self.application.previous = Some(old.application.current);
         self.application.preparations.extend(old.application.preparations);

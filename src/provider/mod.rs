@@ -184,6 +184,32 @@ pub trait Provider: Send + Sync + 'static {
     /// [`head_from_origin`](Self::head_from_origin), [`serve_part`](Self::serve_part), [`cached`](Self::cached),
     /// [`begin_response`](Self::begin_response) and [`is_cacheable`](Self::is_cacheable). Forward them to opt in.
     /// The same holds for [`scoped`](Self::scoped), which bypasses the wrapper's [`update`](Self::update).
+    ///
+    /// ```
+    /// use datad_gossip::{key::Key, provider::{http::{Request, Response, request::Parts}, *}};
+    ///
+    /// struct Logged<P>(P);
+    ///
+    /// #[async_trait]
+    /// impl<P: Provider> Provider for Logged<P> {
+    ///     fn inner(&self) -> Option<&dyn Provider> { Some(&self.0) }
+    ///     /// Lets `Git` check and fetch only the references that a client lists. This bypasses your `validate` and `update`.
+    ///     fn scoped(&self, key: &Key) -> Option<&dyn Scoped> { self.0.scoped(key) }
+    ///     /// Serves small files from memory. This bypasses your `serve`.
+    ///     fn cached(&self, key: &Key, request: &Parts) -> Option<CachedResponse> { self.0.cached(key, request) }
+    ///
+    ///     async fn has(&self, key: &Key) -> Result<bool, ProviderError> { self.0.has(key).await }
+    ///     fn keys(&self) -> BoxStream<'_, Result<Key, ProviderError>> { self.0.keys() }
+    ///     async fn remove(&self, key: &Key) -> Result<(), ProviderError> { self.0.remove(key).await }
+    ///     async fn serve(&self, key: &Key, request: Request<Body>) -> Result<Response<Body>, ServeError> {
+    ///         self.0.serve(key, request).await
+    ///     }
+    ///     async fn update(&self, key: &Key, context: UpdateContext) -> Result<(), UpdateError> {
+    ///         println!("updating {key}");
+    ///         self.0.update(key, context).await
+    ///     }
+    /// }
+    /// ```
     fn inner(&self) -> Option<&dyn Provider> {
         None
     }

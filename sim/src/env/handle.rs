@@ -273,7 +273,32 @@ impl Env {
     /// - No fault has begun or ended since [`Env::RECOVERY_TIME`] before `moment`.
     /// - The workloads have not been told to stop since `moment`, because the call may depend on one of them.
     ///
-    /// Use it with [`Faults::OneAtATime`](crate::Faults::OneAtATime). With other faults, it is mostly false.
+    /// Use it with [`Faults::OneAtATime`](crate::Faults::OneAtATime). With other faults, it is mostly false. Six of its twenty kinds
+    /// of fault need an application that writes.
+    ///
+    /// Give the call a timeout, or it could succeed by waiting for the fault to end. A node notices a broken database only by using it, so
+    /// keep reading new keys, or set a short `load_timeout`.
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use datad_gossip::Cache;
+    /// use datad_sim::{App, Env, Faults};
+    ///
+    /// let load = |id: u64, _| async move { Env::current().store().get::<u64>(&format!("price/{id}")).await };
+    /// App::new(move |node, _| node.cache(&Cache::builder("prices").ttl(Duration::from_secs(600)).loader(load)))
+    ///     .faults(Faults::OneAtATime)
+    ///     .workload(async |client, env| {
+    ///         let prices = client.cache::<u64, u64>("prices").unwrap();
+    ///         while env.is_running() {
+    ///             let began = env.elapsed();
+    ///             let result = tokio::time::timeout(Duration::from_secs(5), prices.get(&env.unique_id())).await;
+    ///             assert!(matches!(result, Ok(Ok(_))) || !env.is_healthy_since(began), "{result:?}");
+    ///             env.think(Duration::from_millis(500)).await;
+    ///         }
+    ///     })
+    ///     .sweep(1..21);
+    /// ```
     #[must_use]
     pub fn is_healthy_since(&self, moment: Duration) -> bool {
         let calm_from = moment.saturating_sub(RECOVERY);

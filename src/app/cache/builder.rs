@@ -100,6 +100,9 @@ impl<K: CacheKey, V: Cacheable> CacheBuilder<K, V> {
     /// Limits the calls of the loaders that run at once on each node. Default: no limit. Others wait for up to the request timeout.
     /// A loader does not count while it waits for a cache.
     ///
+    /// A queued load is dropped when its last reader has gone, and the others then start newest first for a second. Single loads of one
+    /// key take at most two slots. Refreshes and reloads of stale values stay, behind the loads with readers.
+    ///
     /// # Panics
     /// `loads` is 0.
     pub fn max_concurrent_loads(mut self, loads: usize) -> Self {

@@ -31,7 +31,41 @@ use crate::{
 /// The state of an actor that survives crashes. A new one starts as its `Default`. Encoded, it has at most 16 MiB.
 ///
 /// Register it with [`NodeBuilder::durable`](crate::NodeBuilder::durable), and call it through [`Client::durable`]. The attribute
-/// [`durable`](crate::durable) implements this trait from the type's methods.
+/// [`durable`](crate::durable) implements this trait from the type's methods. Implement it yourself for a generic type, or to choose the
+/// stored form of requests:
+///
+/// ```
+/// use datad_gossip::{
+///     Durable,
+///     durable_actors::{Context, OnErr},
+/// };
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Account(i64);
+///
+/// impl Durable for Account {
+///     const NAME: &str = "account";
+///     const ON_ERR: OnErr<Self::Reply> = OnErr::UNDO;
+///     type Id = u64;
+///     type Request = i64;
+///     type Reply = Result<i64, String>;
+///
+///     async fn handle(&mut self, amount: i64, _: &Context) -> anyhow::Result<Self::Reply> {
+///         self.0 += amount;
+///         if self.0 < 0 {
+///             return Ok(Err("not covered".to_owned()));
+///         }
+///         Ok(Ok(self.0))
+///     }
+/// }
+/// ```
+///
+/// A type whose `Reply` is a `Result` declares `ON_ERR`, or its node does not start. With `OnErr::UNDO`, an `Err` undoes its call. With
+/// `OnErr::KEEP`, the changes are saved. `context.refuse()` undoes a call whatever it replies.
+///
+/// Call it with `client.durable::<Account>(&7).ask(5)`, `ask_once(key, 5)` or `ask_repeatable(5)`, whose [`DurableError`] has
+/// the cases of `CallError` except `Refused`.
+/// Its messages and timers are `context.send`, `set_timer`, `set_timer_at` and `set_timer_unless_pending`.
 pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The type's name on all nodes and in the store: letters, digits, `.`, `-` and `_`. Other actors and messages need other names.
     const NAME: &'static str;
@@ -306,6 +340,43 @@ impl Context {
 
     /// Sets when the message or the timer is retried if this attempt fails, as for a `Retry-After` header. The delay is raised to 250 ms,
     /// or cut to a day. It has no effect in a call.
+    ///
+    /// This webhook gives up after three days. It makes its attempt first, so that an outage of your own drops nothing untried:
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use datad_gossip::{durable, durable_actors::Context};
+    /// use serde::{Deserialize, Serialize};
+    ///
+    /// const THREE_DAYS: Duration = Duration::from_secs(3 * 86_400);
+    /// # struct Rejected { status: u16, retry_after: Option<Duration> }
+    /// # async fn post(_: &str, _: &str) -> Result<(), Rejected> { Ok(()) }
+    ///
+    /// #[derive(Default, Serialize, Deserialize)]
+    /// struct Endpoint {
+    ///     given_up: u64,
+    /// }
+    ///
+    /// #[durable(name = "endpoint", id = String)]
+    /// impl Endpoint {
+    ///     const CONCURRENT_HANDLERS_MAX: Option<usize> = Some(200);
+    ///
+    ///     async fn deliver(&mut self, context: &Context, event: String) -> anyhow::Result<()> {
+    ///         let Err(rejected) = post(&context.id::<String>()?, &event).await else { return Ok(()) };
+    ///         let now = context.now().await?;
+    ///         let age = context.message_created().and_then(|created| now.duration_since(created).ok());
+    ///         if age > Some(THREE_DAYS) {
+    ///             self.given_up += 1;
+    ///             return Ok(());
+    ///         }
+    ///         if let Some(delay) = rejected.retry_after {
+    ///             context.retry_after(delay);
+    ///         }
+    ///         anyhow::bail!("the endpoint has returned {}", rejected.status)
+    ///     }
+    /// }
+    /// ```
     pub fn retry_after(&self, delay: Duration) {
         if let Some(message) = &self.message {
             *message.retry_delay() = Some(delay);

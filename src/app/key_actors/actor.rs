@@ -21,6 +21,73 @@ use crate::{client::Client, key::Key};
 /// If it has died, that state is lost; losses are logged and
 /// [counted](Client::actor_state_losses). During a partition, each side may run an instance. If that is unsafe, use a
 /// [durable actor](crate::Durable), or a store that rejects an [`Activation::fence`] lower than one it has seen.
+///
+/// # Example
+///
+/// ```
+/// use datad_gossip::{
+///     Activation, KeyActor, Node,
+///     key::Key,
+///     ractor::{self, Actor, ActorProcessingErr, ActorRef, RpcReplyPort},
+/// };
+///
+/// struct Counter;
+///
+/// struct Add(u64, RpcReplyPort<u64>);
+/// impl ractor::Message for Add {}
+///
+/// impl Actor for Counter {
+///     type Msg = Add;
+///     type State = u64;
+///     type Arguments = Activation<u64>;
+///
+///     async fn pre_start(&self, _: ActorRef<Add>, start: Activation<u64>) -> Result<u64, ActorProcessingErr> {
+///         Ok(start.memory.unwrap_or(0))
+///     }
+///
+///     async fn handle(&self, _: ActorRef<Add>, Add(amount, reply): Add, sum: &mut u64) -> Result<(), ActorProcessingErr> {
+///         *sum += amount;
+///         let _ = reply.send(*sum);
+///         Ok(())
+///     }
+/// }
+///
+/// impl KeyActor for Counter {
+///     type Request = u64;
+///     type Reply = u64;
+///     type Memory = u64;
+///     const NAME: &'static str = "counter";
+///
+///     fn message(amount: u64, reply: RpcReplyPort<u64>) -> Add {
+///         Add(amount, reply)
+///     }
+///
+///     /// The last message before a move. Its reply is the successor's `memory`.
+///     fn hand_over(reply: RpcReplyPort<u64>) -> Option<Add> {
+///         Some(Add(0, reply))
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> anyhow::Result<()> {
+///     let node = Node::from_env()?.actor(|| Counter).start().await?;
+///     let visits = node.client().actor::<Counter>(&Key::new("visits/home")?);
+///     assert_eq!(visits.ask(2).await?, 2);
+///     node.shutdown().await;
+///     Ok(())
+/// }
+/// ```
+///
+/// - **`impl ractor::Message`** is needed for every ractor actor in your program, because this crate
+///   needs ractor's `cluster` feature, which removes the blanket implementation.
+/// - **Keys.** `Key::escape` makes a key from any text, and `Key::unescape` returns the text.
+/// - **Errors.** A handler's error ends the instance, as a panic does. Put expected failures into `Reply`.
+///   Repeat a failed call only if `error.may_have_run()` is false, or if a second run does no harm.
+/// - **Calls to other actors** use `Activation::client`. A cycle gives `MessageError::Cycle`.
+///   A cycle through a deferred reply is not detected, and ends with the request timeout.
+/// - **Moves.** `hand_over` follows the mailbox, and what the actor sends itself within a sixth of the handoff timeout. Later messages are
+///   dropped and logged. Deferred replies fail, and timers and spawned tasks do not move.
+/// - **Hooks.** The successor starts after `post_stop` has returned. Before a blank instance, its node starts and stops one more, to learn the empty state.
 pub trait KeyActor: Actor<Arguments = Activation<Self::Memory>> {
     /// The request type. At most 256 KiB when encoded.
     type Request: Serialize + DeserializeOwned + Send + 'static;

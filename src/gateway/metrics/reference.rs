@@ -32,8 +32,8 @@ With `--auth`, the scraper needs the `monitor` right. An application can [export
 - The `type` label is an application's actor type. The `actor` label is one of the node's own parts.
 - The `datad_git_*` metrics exist only with `--git`.
 
-| metric | type | labels | description |
-| --- | --- | --- | --- |
+| metric, with its labels | type | description |
+| --- | --- | --- |
 ";
 
 /// Turns a scrape in the Prometheus text format into the page.
@@ -49,8 +49,9 @@ fn render(scrape: &str, snapshot: &Snapshot) -> String {
         let sampled = samples.flat_map(|labels| labels.split(',')).filter_map(|pair| Some(pair.split_once('=')?.0));
         let mut labels: BTreeSet<&str> = sampled.collect();
         labels.extend(labels_of(name.trim_start_matches("datad_").trim_end_matches("_total"), snapshot));
-        let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
-        page += &format!("| `{name}` | {} | {} | {help} |\n", types[name], labels.join(", "));
+        let labels = Vec::from_iter(labels).join(",");
+        let series = if labels.is_empty() { name.to_owned() } else { format!("{name}{{{labels}}}") };
+        page += &format!("| `{series}` | {} | {help} |\n", types[name]);
     }
     page
 }

@@ -79,8 +79,47 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A [`Store`] in the tables `datad_actors`, `datad_messages` and `datad_outcomes`, which it creates if necessary.
 /// Cheap to clone. It reconnects by itself.
 ///
-/// Concurrent calls share statements. It works behind Pgpool-II and behind PgBouncer in transaction mode, and never reads from a
-/// standby. `docs/stores.md` describes the URL, TLS, timeouts and grants.
+/// `docs/stores.md` describes the URL, the grants and failover.
+///
+/// # Batches and timeouts
+///
+/// Concurrent calls share a statement, of up to 256 rows and 4 MiB.
+///
+/// | event | result |
+/// | --- | --- |
+/// | a row has a conflict, or violates a constraint | only its own call fails |
+/// | a row or the table is locked | the affected writes wait for up to 10 s, and then fail as not applied |
+/// | a caller gives up | its statement is not cancelled, and may still take effect |
+/// | writes get no reply for 12 s, plus 1 s for each MiB of the largest | all have an unknown outcome, and none is repeated |
+/// | a load takes 4 s | it is repeated once, with a timeout of 10 s |
+/// | a connection is dead | the store closes all idle ones, also in your own pool |
+///
+/// # Poolers
+///
+/// Behind PgBouncer, or on your own pool, the store keeps no session state and prepares no statements, which costs the server more CPU time.
+///
+/// Pgpool-II is tested in version 4.3. The store's reads start with `/*NO LOAD BALANCE*/`, so they go to the primary, and each fails if
+/// `pg_is_in_recovery()` is true. `allow_sql_comments` turns that comment off. If you combine it with a `write_function_list`, add
+/// `pg_is_in_recovery` to the list, or reads fail. A standby may log `there is no transaction in progress`, which is harmless.
+///
+/// # Logs
+///
+/// Ids, states and messages are bound as parameters, so they do not appear in `pg_stat_activity`. The server logs them only with
+/// `log_statement`, for a slow statement, or if a constraint of yours rejects a row.
+///
+/// # Differences from libpq
+///
+/// - A second `host`, `hostaddr` or `port` with another value is refused, as in `postgres://one/shop?host=two`. Separate servers by commas.
+///   Each has 5 s to connect, or `connect_timeout`.
+/// - Options that the store already meets are accepted, such as `gssencmode=disable`.
+/// - `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT`, `PGSSLKEY`, `PGCHANNELBINDING` and `PGREQUIRESSL` apply if the URL lacks their option, but not
+///   to your own pool.
+/// - `PGSSLCRL`, `PGSSLCRLDIR`, `PGSSLCERTMODE`, `PGSSLMINPROTOCOLVERSION`, `PGGSSENCMODE`, `PGREQUIREAUTH`, `PGREQUIREPEER` and `PGSERVICE` are
+///   errors if they ask for something that the store does not do. Unset them, or give their option an empty value, as in `sslcrl=`.
+/// - The store cannot check revocation lists. So it does not connect if it would verify the CA while `~/.postgresql/root.crl` exists.
+/// - Only a default file may be missing, also with `allow` and `prefer`. The key is unencrypted PEM, and its file mode is not checked.
+/// - A server certificate of X.509 version 1 must be signed directly by a certificate in `sslrootcert`. With `system` or a CA with name
+///   constraints, the host must be an alternative name, not only the Common Name.
 #[derive(Clone)]
 pub struct PostgresStore(Arc<Database>);
 

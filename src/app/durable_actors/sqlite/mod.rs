@@ -59,6 +59,10 @@ const UPDATE: &str =
 /// A [`Store`] in a SQLite file, for nodes on one machine. Cheap to clone.
 ///
 /// A write returns once it is synced to disk. Several stores and processes can share the file, but not over a network file system.
+/// A save waits about 10 s for another process's write lock, and then fails as not applied. Once the file is deleted or replaced, saves
+/// fail until a restart.
+///
+/// An existing file keeps its mode. To share a store between users, first create an empty file with a wider one.
 #[derive(Debug, Clone)]
 pub struct SqliteStore {
     path: PathBuf,
