@@ -82,7 +82,7 @@ async fn main() -> anyhow::Result<()> {
 async fn sign_up(State(billing): State<Billing>, Form(signup): Form<Signup>) -> Result<Redirect, Failure> {
     let (id, sent) = billing.users.add(signup.name, PRICE).await?;
     billing.client.hint(&sent);
-    // The signup is safe by now. This only lets the next page show it.
+    // The signup has committed. This wait only lets the next page show the new subscription.
     let subscription = Subscription::at(&billing.client, &id);
     let _ = timeout(Duration::from_secs(2), subscription.watch().wait_for(Subscription::has_begun)).await;
     Ok(Redirect::to("/"))

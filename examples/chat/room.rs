@@ -5,7 +5,8 @@ use std::{collections::VecDeque, time::Duration};
 use datad_gossip::{durable, durable_actors::Context};
 use serde::{Deserialize, Serialize};
 
-/// Each post saves the whole state, so that has to stay small. Private lines count apart, or they would empty the room for others.
+/// Each post saves the whole state, so the state has to stay small. Private lines are counted separately, or they would push out the
+/// lines that everyone sees.
 const LINES_MAX: usize = 100;
 const TEXT_BYTES_MAX: usize = 2_000;
 const BOT: &str = "bot";

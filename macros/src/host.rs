@@ -322,7 +322,7 @@ fn dispatch_arm(block: &Block, method: &Method) -> TokenStream {
     quote!(#(#conditions)* __Request::#variant { #(#fields),* } => #reply,)
 }
 
-/// Writes the call that turns an error which `?` has made of a refusal back into that.
+/// Generates the call that turns an error back into a refusal, if `?` had converted that refusal into the error.
 fn refusal_in_error(block: &Block, refusal: &syn::Type) -> TokenStream {
     let support = block.support();
     let error = local("error");

@@ -1,7 +1,7 @@
-//! What one run of a durable actor's handler does beside its own state.
+//! The effects of one run of a durable actor's handler, apart from its own state: its calls to other actors, and its temporary errors.
 //!
-//! Calls find the run through the handler's task, so the client of a resource counts too. A task that the handler spawns finds it only
-//! through the client of the context.
+//! Calls find the run in a task-local variable, so calls through the client of a resource count too. In a task that the handler spawns,
+//! only the client of the context knows the run.
 
 use std::{
     collections::VecDeque,
@@ -14,7 +14,7 @@ use std::{
 
 use super::barrier::Barrier;
 
-/// A handler may go on after any number of errors, but it ends with one of the last.
+/// How many temporary errors are remembered. A handler may continue after any number of errors, but it fails with one of the latest.
 const ERRORS_MAX: usize = 64;
 
 tokio::task_local! {
@@ -25,7 +25,7 @@ tokio::task_local! {
 pub(crate) struct HandlerRun {
     /// Opens when the state that the handler sees is saved.
     pub(crate) barrier: Barrier,
-    /// Whether its own call may change nothing.
+    /// Whether the call that the handler runs for must not change anything.
     pub(crate) is_read: bool,
     /// Its calls that may have changed another durable actor.
     changes: AtomicUsize,
@@ -46,7 +46,7 @@ impl HandlerRun {
         CURRENT.scope(self.clone(), handler)
     }
 
-    /// Counts a call that may change another durable actor. That precedes the call, because its future may be dropped.
+    /// Counts a call that may change another durable actor. Call this before that call, whose future may be dropped at any time.
     pub(crate) fn begin_change(&self) {
         self.changes.fetch_add(1, Relaxed);
     }
@@ -73,7 +73,7 @@ impl HandlerRun {
         self.temporary_errors().back().cloned()
     }
 
-    /// Returns whether `failure` stems from a temporary error. The text also shows one that a wrapper does not name as its source.
+    /// Returns whether `failure` stems from a temporary error. Comparing texts also finds an error that a wrapper omits from its `source`.
     pub(crate) fn is_temporary(&self, failure: &str) -> bool {
         self.temporary_errors().iter().any(|error| failure.contains(error))
     }

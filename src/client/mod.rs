@@ -81,7 +81,7 @@ pub struct Client {
     /// The observer node behind this client, if it joined on its own.
     observer: Option<Arc<Box<dyn Observer>>>,
     key_of: Option<KeyOf>,
-    /// Set in the client of a durable actor's context. Its calls to actors and providers wait for the barrier of that.
+    /// Set in the client of a durable actor's context. Its calls to actors and providers wait for this run's barrier.
     run: Option<Arc<HandlerRun>>,
 }
 

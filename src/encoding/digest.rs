@@ -33,7 +33,7 @@ pub(crate) struct Digest {
     pub(super) has_non_finite: bool,
     /// Whether it has a `Some` whose content is encoded as null.
     pub(super) has_null_in_some: bool,
-    /// How many structs, enums, lists and maps lie within each other. Counting ends beyond the limit.
+    /// The nesting depth of its structs, enums, lists and maps. Counting stops beyond the limit.
     pub(super) depth: u16,
     /// The size of its byte strings, without those that are text in JSON.
     pub(super) binary_bytes: usize,
@@ -63,7 +63,7 @@ pub(crate) fn is_equivalent<T: serde::Serialize>(first: &T, second: &T) -> bool 
     content(first) == content(second)
 }
 
-/// Hashes the content of a value without the order within its texts, which may be that of a hash table.
+/// Hashes the content of a value, ignoring the order within each string, because a string may have been built from a hash table.
 pub(super) fn without_text_order(value: &dyn Walkable) -> u64 {
     Digest::with(Hasher { sorts_texts: true, ..Hasher::default() }, value).content
 }
@@ -101,7 +101,7 @@ impl Tag {
         mix(self as u64, data)
     }
 
-    /// This is a fraction of the work of [`Self::with`], and enough for what is mixed again.
+    /// Hashes a name. This is much cheaper than [`Self::with`], and good enough because the result is mixed again.
     fn with_name(self, name: &str) -> u64 {
         foldhash::fast::FixedState::default().hash_one(name) ^ self as u64
     }
@@ -242,7 +242,7 @@ impl Hasher {
         hash
     }
 
-    /// Adds a part that has ended to the one that encloses it. `null` is what it makes of that.
+    /// Adds a finished part to its parent. `null` is set if the part makes the parent encode as null.
     #[inline]
     fn add_part(&mut self, hash: u64, is_key: bool, is_omitted: bool, null: Option<Null>) {
         match self.frames.last_mut() {
@@ -374,7 +374,7 @@ pub(super) struct PartDigest {
     /// The nearest field or variant, if there is one.
     pub(super) name: &'static str,
     pub(super) type_name: &'static str,
-    /// The hash of the way to it. All elements of a collection have the same.
+    /// The hash of the part's path. All elements of a collection have the same path.
     path: u64,
     content: u64,
 }

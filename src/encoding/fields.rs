@@ -96,7 +96,7 @@ pub(super) struct Census {
     pub(super) unset: BTreeMap<u32, Unset>,
     /// These are in the order of the encoding.
     pub(super) null_entries: Vec<NullEntry>,
-    /// The paths that end with a name of the program's, until the walk has ended.
+    /// The paths whose last name is a static string, such as the name of a struct's field. They are kept here until the walk has ended.
     named: HashMap<NamedPath, Tally, FixedState>,
     frames: Vec<Frame>,
     /// What the current value is, if it turns out to be null.

@@ -8,13 +8,13 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The size limit of an encoded value. Nodes buffer it whole.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
 
-/// How many structs, enums, lists and maps of a value may lie within each other.
+/// The maximum nesting depth of a value's structs, enums, lists and maps.
 pub(super) const DEPTH_MAX: u16 = 512;
 /// The same for a value within the envelope of a request or a reply.
 pub(super) const ENVELOPED_DEPTH_MAX: u16 = DEPTH_MAX + 8;
-/// What serde_json reads by default, as release 0.7.0 does.
+/// The nesting depth that serde_json accepts by default, which is the limit of release 0.7.0.
 pub(super) const USUAL_JSON_DEPTH_MAX: u16 = 127;
-/// What the decoders read. CBOR adds a level for a large number.
+/// The nesting depth that the decoders accept. CBOR adds a level for a large number.
 pub(super) const DECODED_DEPTH_MAX: usize = ENVELOPED_DEPTH_MAX as usize + 8;
 /// Without optimization, a decoder takes several KiB for each level, and a thread of tokio has 2 MiB.
 const LARGE_STACK_BYTES: usize = 64 << 20;
@@ -70,7 +70,7 @@ impl Format {
                     Stack::Large => ciborium::de::from_reader_with_recursion_limit(&mut rest, DECODED_DEPTH_MAX),
                 };
                 let value = value.map_err(describe_cbor_error)?;
-                // The decoder takes the surplus elements of a tuple for the next values, so others are left over.
+                // The decoder reads the surplus elements of a tuple as the values that follow it, so some input is left over at the end.
                 if rest.iter().any(|byte| *byte != CBOR_BREAK) {
                     return Err("a tuple or an array has more elements than its type".to_owned());
                 }
@@ -104,7 +104,7 @@ enum Stack {
     Large,
 }
 
-/// Returns how many arrays and objects of `json` lie within each other.
+/// Returns the nesting depth of the arrays and objects in `json`.
 fn json_depth(json: &[u8]) -> usize {
     let mut bytes = json.iter();
     let mut is_in_text = false;

@@ -1,6 +1,7 @@
 //! The fields of an actor's id, and whether a stored id has the same. An id's JSON is its identity, so other fields mean other actors.
 //!
-//! Only a value shows its fields. So one that is `Some` may be skipped in other ids, and the other variants of an enum are unknown.
+//! A shape is derived from one value, not from its type. So a field that is `Some` here may be skipped in other ids, and the other
+//! variants of an enum are unknown.
 
 use std::borrow::Cow;
 
@@ -26,7 +27,7 @@ pub(crate) enum IdShape {
     Tuple(Vec<IdShape>),
 }
 
-/// What a stored id says about a shape. The worst of its parts counts.
+/// How a stored id matches a shape. The result is that of the part that matches worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Likeness {
     Same,
@@ -35,7 +36,7 @@ pub(crate) enum Likeness {
     Different,
 }
 
-/// Returns the shape of `id`, if that has fields. `is_enum` says so even if it is untagged.
+/// Returns the shape of `id`, if the id has fields. `is_enum` is true for any enum, including an untagged one.
 pub(crate) fn of<T: Serialize>(id: &T, is_enum: bool) -> Result<Option<IdShape>, &'static str> {
     of_untyped(id, is_enum)
 }
@@ -162,7 +163,7 @@ impl Observer for Builder {
             None => shape,
         };
         let Some(parent) = self.frames.last_mut() else { return self.shape = shape };
-        // That is the tag of an internally tagged enum.
+        // A field of type `str` is the tag of an internally tagged enum.
         parent.is_opaque |= frame.slot.type_name == "str" && matches!(frame.role, Role::Field(_));
         match (frame.role, &mut parent.shape) {
             (Role::Whole, whole) => *whole = shape,

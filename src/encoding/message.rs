@@ -14,7 +14,8 @@ use super::{
     value::{self, Format},
 };
 
-/// From this size in JSON, bytes travel in CBOR. So do the texts of a plain message, which are the same in both formats.
+/// Byte strings that would take this size in JSON are sent in CBOR. So are the strings of a [`Plain`] message, which
+/// both formats preserve.
 const BULK_BYTES_MIN: usize = 256;
 /// Leaves room for the envelope of a plain message.
 const ENVELOPE_BYTES: usize = 128;
@@ -24,8 +25,8 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned + Send>(message: &T, bytes_
     encode_as::<T>(message, None, bytes_max).map(Bytes::from)
 }
 
-/// Like [`encode`], for a message that is decoded as `T`, such as one that borrows its parts. If it is `plain` apart from envelopes of
-/// our own, it is not decoded as a trial.
+/// Like [`encode`], for a message that is decoded as `T`, such as one that borrows its parts. With `plain`, the message has only numbers,
+/// strings and bytes inside this crate's own envelopes, so the round-trip check is skipped.
 pub(crate) fn encode_as<T: Serialize + DeserializeOwned + Send>(
     message: &impl Serialize,
     plain: Option<Plain>,

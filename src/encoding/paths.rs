@@ -1,7 +1,8 @@
 //! Finds and edits the fields of an encoded value by their paths.
 //!
-//! A field is *dropped* if a reader's type ignores it. Such a field is missing when the reader encodes its copy. So is one that the
-//! reader takes under an alias, or omits while it is empty, but a change of that would change the copy.
+//! A field is *dropped* if a reader's type ignores it. Such a field is missing when the reader encodes its copy again. But so is a field
+//! that the reader takes under an alias, or omits while it is empty. To tell them apart, the search changes the field's value and decodes
+//! again: the copy stays the same only if the field is dropped.
 //!
 //! The elements of a list are compared as a group, because a set has another order in each copy.
 
@@ -18,10 +19,10 @@ use super::{format::Format, round_trip::Decoder};
 const PATH_BYTES_MAX: usize = 200;
 /// The name for all keys of a map.
 const ANY_KEY: &str = "*";
-/// How much is decoded to find out whether missing fields are read. Those that remain undecided count as dropped.
+/// The most bytes that are decoded in trials, to find out whether missing fields are read. Fields that remain undecided count as dropped.
 const TRIAL_BYTES_MAX: usize = 64 << 20;
 
-/// Returns the path of a field that is not null in `sent`, and that `reader` drops. `again` is what the reader has made of it.
+/// Returns the path of a field that is not null in `sent`, and that `reader` drops. `again` is the reader's copy, encoded again.
 ///
 /// Both lack the byte that names their format. A malformed one gives `None`.
 pub(super) fn dropped(format: Format, sent: &[u8], again: Option<&[u8]>, reader: Decoder) -> Option<Vec<String>> {

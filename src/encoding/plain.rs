@@ -10,7 +10,7 @@ use bytes::Bytes;
 /// JSON writes a byte as up to three digits and a comma.
 pub(super) const JSON_BYTES_PER_BYTE: usize = 4;
 
-/// Proves that the values of a message are numbers, strings or bytes. Add those of several values.
+/// Proves that the values of a message are numbers, strings or bytes. The proofs of several values can be added up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Plain {
     /// The size that its strings and bytes would have in JSON.

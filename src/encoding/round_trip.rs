@@ -11,7 +11,8 @@ use super::{
     walk::Walkable,
 };
 
-/// So many copies must have the same order before it counts as changed. A list or a text that is filled from a hash table has a random one.
+/// How many decoded copies must agree on a different order before the encoding counts as changing the order. A list or a string that is
+/// filled from a hash table has a random order in each copy.
 const ORDER_TRIALS: usize = 24;
 
 trait Encodable: Walkable {
@@ -61,7 +62,7 @@ pub(crate) struct BestEncoding {
 pub(crate) struct Original<'a> {
     value: &'a dyn Encodable,
     digest: Digest,
-    /// The application's type. A request or a reply has none, because its envelope would hide that.
+    /// The name of the application's type. It is `None` for a request or a reply, where it would only name the envelope.
     type_name: Option<&'static str>,
     decoder: Decoder,
 }

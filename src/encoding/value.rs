@@ -22,7 +22,7 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned + Send>(value: &T) -> Resul
     Original::new(value).encode(None)
 }
 
-/// Like [`encode`], for a value whose loss would be worse than its change.
+/// Like [`encode`], but accepts an encoding that changes the value, for cases where losing the value would be worse.
 pub(crate) fn encode_best<T: Serialize + DeserializeOwned + Send>(value: &T) -> Result<BestEncoding, String> {
     Original::new(value).encode_best(None)
 }
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(decode(&encoded), Ok(value));
     }
 
-    /// `format` is the best one, and the error has `part`.
+    /// Asserts that [`encode`] fails with an error that contains `part`, and that [`encode_best`] chooses `format`.
     #[track_caller]
     fn assert_changed<T: Serialize + DeserializeOwned + Send>(value: T, format: Format, part: &str) {
         let error = encode(&value).unwrap_err();

@@ -28,7 +28,7 @@ use crate::{
     world::Machine,
 };
 
-/// So many generations of messages may follow each other at one time. Beyond that, they would never end.
+/// The longest chain of messages that cause each other while the clock stands still. A longer chain counts as an endless loop.
 const GENERATIONS_MAX: usize = 10_000;
 
 /// One real node on a [`MemoryStore`] whose clock moves only when the test says so. See the [guide](crate::guide::durable_actors#tests).
@@ -38,7 +38,7 @@ const GENERATIONS_MAX: usize = 10_000;
 pub struct DurableTest {
     cluster: Cluster,
     store: MemoryStore,
-    /// The failures of each message when the test last looked. A node may run one before the test has seen it.
+    /// The number of failures of each message at the test's last check. The node may run a message before the test has seen it.
     failures: Mutex<BTreeMap<MessageId, u32>>,
 }
 

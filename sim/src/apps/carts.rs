@@ -34,9 +34,9 @@ const CROWD: u32 = 1_500;
 const CALL_MAX: Duration = Duration::from_secs(8);
 /// A pause of this length ends within the grace period.
 const SHORT_PAUSE: Duration = Duration::from_secs(10);
-/// A machine that runs for this long between two stalls is heard.
+/// A machine that runs for this long between two stalls gets a heartbeat to its peers.
 const RETURN: Duration = Duration::from_secs(1);
-/// A slow machine gives a turn to some 60 tasks whenever it runs. Less often than this, it cannot keep up with its peers.
+/// A slow machine polls about 60 tasks each time it runs. If its runs are further apart than this, it cannot keep up with its peers.
 const HARDLY_RUNS: Duration = Duration::from_secs(1);
 
 type Items = BTreeSet<u64>;
@@ -48,7 +48,7 @@ struct Expected {
     always_whole: bool,
     /// No cart lacks an item once its instances have met.
     finally_whole: bool,
-    /// A machine runs so rarely that its packets may stay out for a grace period. A loss that has been reported is in order then.
+    /// Some machine runs so rarely that it may send no packet for a whole grace period. A reported loss of state is acceptable then.
     may_fall_silent: bool,
 }
 
@@ -192,7 +192,7 @@ impl Expected {
     }
 }
 
-/// Returns whether `fault` holds up a machine, but does not silence it for a grace period, even with its other faults.
+/// Returns whether `fault` stalls a machine without silencing it for a grace period, even together with the machine's other faults.
 fn is_short_stall(fault: &Fault, script: &Script) -> bool {
     let (FaultKind::Pause { node } | FaultKind::Slow { node, .. }) = &fault.kind else { return false };
     let Some(lasts) = fault.lasts else { return false };

@@ -18,7 +18,7 @@ use super::{
     triggers::Subject,
 };
 
-/// The version of the state that it belongs to, and its JSON.
+/// The version of the state that the summary belongs to, and the summary's JSON.
 type SummaryRow = (u64, Option<Arc<str>>);
 
 impl Store {

@@ -36,7 +36,7 @@ pub struct Transaction {
     committed: Arc<Mutex<Rows>>,
     written: Rows,
     pub(super) sent: Vec<NewMessage>,
-    /// The messages that earlier transactions have sent, from which the ids of its own follow.
+    /// The number of messages that earlier transactions have sent. The ids of this transaction's messages are derived from it.
     pub(super) sent_before: u64,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each key takes the ordinary path, with its own ticket and single flight, so the guarantees are those of a single read. All of them
 //! run in one task. Where one would call a peer or the loader, it queues instead. When none can proceed, the queues are sent.
-//! Replicas wait a little longer, because single loads end one by one.
+//! Pushes to replicas wait a little longer, because loads without a batch loader end one by one.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ pub(super) const KEYS_MAX: usize = 4_096;
 /// The size of a [`Get`] beside its key.
 const ENVELOPE_BYTES: usize = 32;
 
-/// Requests, each with the way back to its key.
+/// Requests, each with the channel for its reply.
 type Queue<Request, Reply> = Vec<(Request, oneshot::Sender<Reply>)>;
 
 pub(super) struct Batch {
@@ -222,7 +222,7 @@ impl Local {
     }
 
     async fn push_for(&self, batch: &Batch) {
-        // Another reader, or even a loader of this batch, may be waiting for one of the values.
+        // The delay is bounded, because another reader, or even a loader of this batch, may be waiting for one of the values.
         let delay = batch.began.elapsed().min(self.shared().context.config.profile.hedge_after / 3);
         let _ = timeout(delay, batch.loading.subscribe().wait_for(|loading| *loading == 0).map(drop)).await;
         let pushes = {
@@ -235,7 +235,7 @@ impl Local {
             let values = queue.iter().map(|(value, _)| self.pushed(owner, value));
             calls.extend(into_calls(values, Pushed::size_bytes).into_iter().map(|values| self.push(owner, values)));
         }
-        // The keys go on when their senders are dropped.
+        // The read of each key resumes when its sender in `pushes` is dropped.
         join_all(calls).await;
     }
 

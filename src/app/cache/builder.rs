@@ -132,8 +132,9 @@ impl<K: CacheKey, V: Cacheable> CacheBuilder<K, V> {
     }
 
     /// Sets the function that loads the missing keys of [`Cache::get_many`] together. It returns those that exist with their values,
-    /// in any order. Without it, the loader runs for each key. If it returns a key that it was not given, such as another spelling,
-    /// the loader runs for those that it has left out.
+    /// in any order. Without it, the loader runs for each key.
+    ///
+    /// If `load` returns a key that it was not given, such as another spelling of one, the loader runs for each key that `load` omitted.
     pub fn batch_loader<F, I, E>(mut self, load: impl Fn(Vec<K>, LoadContext) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<I, E>> + Send + 'static,

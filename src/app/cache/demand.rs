@@ -1,4 +1,5 @@
-//! Who waits for each missing key of a cache with `max_concurrent_loads`. That decides which queued load starts next, and which never does.
+//! Tracks who waits for each missing key of a cache with `max_concurrent_loads`. This decides which queued load starts next, and which
+//! is cancelled because nobody waits for it.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
-/// It is empty without a limit, because no load is queued then.
+/// The demand for each missing key. It is `None` without `max_concurrent_loads`, because no load is queued then.
 pub(super) struct Demands(Option<Arc<Table>>);
 
 #[derive(Default)]
@@ -21,7 +22,7 @@ pub(super) enum Concern {
     Read,
     /// A refresh or a reload, which goes on without a reader.
     Upkeep,
-    /// A task works for the readers.
+    /// A task keeps looking for the value after its own reader has left.
     Search,
     /// This node finds the value for the cluster.
     Lead,
@@ -35,7 +36,7 @@ pub(super) enum Concern {
 #[derive(Default, PartialEq, Eq)]
 struct Demand([usize; 6]);
 
-/// One concern, until it is dropped.
+/// A guard that counts one [`Concern`] for a key until it is dropped.
 pub(super) struct Interest {
     table: Arc<Table>,
     id: Bytes,
@@ -48,7 +49,7 @@ impl Demand {
         self.0[concern as usize] > 0
     }
 
-    /// A leader goes on until its load has to queue, and after that has started.
+    /// Returns whether the search for the value can be cancelled. Without readers, a leader cancels only a load that waits for a slot.
     fn is_abandoned(&self) -> bool {
         let is_wanted = self.has(Concern::Read) || self.has(Concern::Upkeep) || self.has(Concern::Running);
         !is_wanted && (self.has(Concern::Queued) || !self.has(Concern::Lead))
@@ -68,7 +69,8 @@ impl Demands {
         Some(Interest { table: table.clone(), id: id.clone(), concern, demand: demand.subscribe() })
     }
 
-    /// Sends the output of `work` to `reader`. If that has gone, the work goes on for as long as the key is in demand.
+    /// Sends the output of `work` to `reader`. If the reader has left, the work continues until the key is
+    /// [abandoned](Demand::is_abandoned).
     pub(super) async fn search<T>(&self, id: &Bytes, mut reader: oneshot::Sender<T>, work: impl Future<Output = T>) {
         let abandoned = async {
             reader.closed().await;
@@ -94,7 +96,7 @@ impl Interest {
         self.demand.borrow().has(Concern::Read)
     }
 
-    /// Completes when the key has readers, or when it has none.
+    /// Completes when the key has a reader if `is_read` is true, and otherwise when it has none.
     pub(super) async fn until_read(&self, is_read: bool) {
         let _ = self.demand.clone().wait_for(|demand| demand.has(Concern::Read) == is_read).await;
     }

@@ -59,7 +59,7 @@ impl Entries {
     pub(super) fn shard(&self, id: &[u8]) -> &LockedShard {
         match self.shards() {
             [only] => only,
-            // The tables within a shard need another hash.
+            // The seed differs from that of the tables within a shard, so that their hashes are independent of the choice of the shard.
             shards => &shards[FixedState::with_seed(!self.seed).hash_one(id) as usize & (shards.len() - 1)],
         }
     }
@@ -67,7 +67,7 @@ impl Entries {
     /// Collects something of each entry. It yields between shards, and may list an entry twice.
     pub(super) async fn collect<T>(&self, mut pick: impl FnMut(&Bytes, &Entry, CopyRole) -> Option<T>) -> Vec<T> {
         let mut picked = Vec::new();
-        // The shards may be merged at any time, so the result of that comes last.
+        // The shards may be merged into `whole` at any time, so `whole` is read last.
         for shard in self.sharded.iter().chain(std::iter::once_with(|| self.whole.get()).flatten()) {
             picked.extend(shard.read().iter().filter_map(|(id, entry, role)| pick(id, entry, role)));
             tokio::task::yield_now().await;
@@ -78,7 +78,7 @@ impl Entries {
     /// Stores `entry` if it fits the capacity. Returns the number of evictions, which may include this entry.
     pub(super) fn insert(&self, id: Bytes, entry: Entry, role: CopyRole) -> usize {
         let weight = weight(&id, &entry);
-        // A table admits nothing above its hot share, and the other roles keep theirs.
+        // The margin is needed because a table rejects an entry above its `HotShare`, and the other roles keep their minimum shares.
         let fits_shard = weight <= self.max_bytes / self.sharded.len() as u64 / 10 * 8;
         if !fits_shard && weight <= self.max_bytes && self.whole.get().is_none() {
             self.merge_shards();

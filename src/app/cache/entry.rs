@@ -17,7 +17,7 @@ use crate::{
     encoding::{fields::Fields, value::Format},
 };
 
-/// A weak reference takes about 100 bytes, which would matter for a smaller value.
+/// A smaller encoding gets no weak reference in the store, because the reference keeps about 100 bytes allocated.
 const REMEMBERED_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Clone)]
@@ -41,21 +41,21 @@ pub(super) struct Entry {
     pub(super) is_foreign: bool,
 }
 
-/// What a node passes on without encoding the value again.
+/// The encoded form of a value, which a node can send to peers without encoding the value again.
 #[derive(Clone)]
 pub(super) enum Encoding {
-    /// What a peer has sent, if this node's type lacks some of it.
+    /// The bytes that a peer has sent. They are kept because this node's type lacks some of their fields.
     Original(Arc<Encoded>),
-    /// For all that wait for the value. Never in the store.
+    /// Shared by all readers that wait for the value. The store has `Earlier` instead.
     New(Arc<Encoded>),
-    /// The same, for as long as one of those has it.
+    /// A weak reference to a `New` encoding, which lasts for as long as one of its readers holds it.
     Earlier(Weak<Encoded>),
 }
 
 /// A value as its loader's node has encoded it.
 pub(super) struct Encoded {
     pub(super) bytes: Bytes,
-    /// A node counts them when a peer first needs the value.
+    /// The fields of the value. They are counted when a peer first needs the value.
     pub(super) fields: OnceLock<Fields>,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Encoded {
 pub(super) struct NewValue {
     pub(super) id: Bytes,
     pub(super) entry: Entry,
-    /// As they were before the load began.
+    /// The stamps of the replicas from before the load began.
     pub(super) stamps: Arc<Stamps>,
 }
 

@@ -105,7 +105,7 @@ impl Local {
         }
     }
 
-    /// Finds the value on behalf of the cluster, even if the caller is cancelled, unless its load then waits for a slot.
+    /// Finds the value as the key's leader. The work continues if the caller is cancelled, unless its load is queued and has no reader.
     /// A batch already has a task of its own.
     async fn lead(self: &Arc<Self>, get: &Get, batch: Option<&Batch>) -> Loaded {
         let leading = self.demands.add(&get.id, Concern::Lead);

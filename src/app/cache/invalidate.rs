@@ -12,8 +12,8 @@
 //! **An invalidation takes two rounds**, or a node could copy the old value back. A member that was skipped
 //! [catches up](super::lease) when it returns.
 //!
-//! While a deployment changes the type of the keys, equal keys have two ids. A node holds only ids of its own shape, and drops them all
-//! when it is sent one of another.
+//! While a deployment changes the type of the keys, equal keys have two ids. A node holds only ids that match its own type
+//! (see [`KeyShape`]). When it is told to invalidate an id of the other type, it drops all its values.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

@@ -100,7 +100,7 @@ pub(super) enum KeyShape {
 pub(super) fn shape_of<K: CacheKey>(id: &[u8]) -> KeyShape {
     match Format::Cbor.decode::<K>(id) {
         Ok(key) if has_id(&key, id) => KeyShape::Own,
-        // That is how serde words it for all formats.
+        // serde uses this error text for all formats.
         Err(error) if error.contains("unknown variant `") => KeyShape::UnknownVariant,
         _ => KeyShape::Other,
     }

@@ -48,7 +48,7 @@ use crate::{
 /// The log of the keys that absent members have missed takes an eighth of `max_bytes`, within these bounds. A replay is one reply.
 const LOG_BYTES_MIN: u64 = 256 << 10;
 const LOG_BYTES_MAX: u64 = 8 << 20;
-/// More than one, so that a slow load from before an invalidation does not delay the next.
+/// How many loads of one key may run at once. With only one, a slow load from before an invalidation would delay the next load.
 const SLOTS_PER_KEY: usize = 2;
 
 pub(super) type Loaded = Result<Entry, CacheError>;
@@ -70,11 +70,12 @@ pub(super) struct Local {
     pub(super) store: Store,
     /// The misses in progress, by the serial of their ticket.
     pub(super) flights: SingleFlight<(u64, Stage), Loaded>,
-    /// The loads within `max_concurrent_loads`, by key. Each invalidation causes another, so one key could take all slots.
+    /// The running loads by key, if `max_concurrent_loads` is set. Each invalidation starts another load, so without a limit for each key,
+    /// one key could take all slots.
     pub(super) limited_loads: SingleFlight<Bytes, Loaded>,
     pub(super) lease: ArcSwapOption<Lease>,
     pub(super) standing: Mutex<Standing>,
-    /// Those of the peers that this node pushes replicas to.
+    /// The latest stamps of the peers that this node pushes replicas to.
     pub(super) stamps: ArcSwap<Stamps>,
     pub(super) peeks: Mutex<Peeks>,
     /// Notified by a miss that has to ask the neighbours, because some member has not reported its handoff.

@@ -15,7 +15,7 @@ use crate::{
 
 /// The most bytes of keys in one call, with their envelopes. A relayed call may have 256 KiB.
 pub(super) const CALL_BYTES_MAX: usize = 200 << 10;
-/// A connection's reader encodes or decodes this much itself, which takes less time than starting a task for it.
+/// The task that reads a connection encodes or decodes up to this size inline, which is faster than spawning a task.
 pub(super) const QUICK_BYTES_MAX: usize = 2 << 10;
 /// Takes the place of a group's digest, so that the receiver does not store the value.
 pub(super) const NO_GROUP: u64 = 0;
@@ -86,7 +86,7 @@ pub(super) struct Details {
     pub(super) took_us: Option<u64>,
 }
 
-/// Gives new values to an owner, which copies those that it cannot store as they are. The reply is its stamp.
+/// Pushes new values to an owner, which pulls those that it cannot store directly. The reply is the owner's [`Stamp`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Push {
     pub(super) from: NodeName,
@@ -96,7 +96,7 @@ pub(super) struct Push {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Pushed {
     pub(super) id: Bytes,
-    /// The receiver's stamp from before the load, and the value. `None` if that is large, or the sender has no stamp or no lease.
+    /// The receiver's stamp from before the load, and the value. `None` if the value is large, or the sender has no stamp or no lease.
     pub(super) value: Option<(Stamp, Found)>,
 }
 
@@ -116,7 +116,7 @@ pub(super) struct Replicate {
 pub(super) struct ReplicateMany {
     pub(super) ids: Vec<Bytes>,
     pub(super) from: NodeName,
-    /// The receiver's role, of which that may not know yet. Release 0.7.0 does not tell it.
+    /// The receiver's role for these values, which its own view may not show yet. Release 0.7.0 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) role: Option<CopyRole>,
     /// Whether the sender is about to stop, so that what the receiver leaves out is lost.
@@ -129,7 +129,7 @@ pub(super) struct ReplicateMany {
 pub(super) struct PeekMany {
     pub(super) ids: Vec<Bytes>,
     pub(super) group: u64,
-    /// Set by a leader that is about to load. It is told of running loads, and gets a reply in any group.
+    /// Set by a leader that is about to load. The receiver then reports running loads too, and replies even if it sees another group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_search: bool,
 }
@@ -168,7 +168,7 @@ pub(super) enum Round {
 pub(super) struct Compare {
     pub(super) from: Participant,
     pub(super) missed: u64,
-    /// Asks the receiver to count no invalidation that skips the sender, for this long.
+    /// Asks the receiver to confirm no invalidation that skips the sender, for this long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) promise: Option<Duration>,
     pub(super) group: u64,
@@ -183,7 +183,7 @@ pub(super) struct Missed {
 }
 
 impl Found {
-    /// Returns how much of the time since it was `asked` for it may have spent on its way.
+    /// Returns an upper bound of this reply's time in transit: the time since the request (`asked`), minus the time that the peer took.
     pub(super) fn in_transit(&self, asked: Instant) -> Duration {
         let Self::Entry { details: Details { took_us: Some(took_us), .. }, .. } = self else { return Duration::ZERO };
         asked.elapsed().saturating_sub(Duration::from_micros(*took_us))

@@ -84,7 +84,7 @@ impl Local {
 
     fn accept_if_recent(&self, found: Found, asked: Instant, lead: Lead<'_>) -> Option<Entry> {
         let entry = self.accept(found, asked, Some(lead.ticket))?;
-        // This counts as a use, so that a full cache keeps a stale value until its reader takes that.
+        // This counts as a use, so that a full cache does not evict a stale value before its reader has taken it.
         self.store.get(&lead.get.id);
         Some(entry).filter(|entry| entry.satisfies(lead.get))
     }
@@ -143,7 +143,7 @@ impl Local {
         }
     }
 
-    /// Drops values that the other members may keep.
+    /// Drops values on this node only. The other members may still have them.
     pub(super) fn drop_alone(&self, invalidated: &Invalidated) {
         if *invalidated == Invalidated::All {
             self.peeks().note_emptying(self.store.usage().entries);

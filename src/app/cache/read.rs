@@ -88,7 +88,7 @@ impl Local {
         let has_lease = self.acquire_lease().await;
         let reads = span.in_scope(|| self.read_many(gets, Role::Caller, has_lease));
         let deadline = self.deadline();
-        // The reads run in a task of their own, so most have ended before their turn here, and need no timer.
+        // The reads run in a task of their own, so most have ended before this loop awaits them, and need no timer.
         let deliver_all = async {
             let mut results = Vec::with_capacity(gets.len());
             for (get, read) in gets.iter().zip(reads) {
@@ -124,7 +124,7 @@ impl Local {
         Ok(entry.value)
     }
 
-    /// Runs the read of a loader or an actor, which others may be waiting for.
+    /// Runs a read that a loader or an actor makes. It detects deadlocks, and releases a loader's slot during the read.
     async fn within_task(&self, get: &Get, read: BoxFuture<'_, Loaded>) -> Loaded {
         let loader = || {
             let task = self.task_id(&get.id);
@@ -232,7 +232,7 @@ impl Local {
         Plan::Serve(entry)
     }
 
-    /// Counts a reader that waits. A peer's refresh has none.
+    /// Registers the demand for a key. A peer's refresh counts as upkeep, because no reader waits for it.
     fn interest_in(&self, get: &Get) -> Option<Interest> {
         let is_refresh = matches!(get.purpose, Purpose::Refresh(_));
         self.demands.add(&get.id, if is_refresh { Concern::Upkeep } else { Concern::Read })
@@ -343,7 +343,7 @@ impl Local {
         for read in self.read_many(&gets, Role::Leader, true) {
             results.push(read.await);
         }
-        // Only now, because each reply has the age of its value.
+        // The replies are built only after all reads have ended, because each one states the current age of its value.
         for (place, loaded) in places.into_iter().zip(results) {
             let found = (bytes <= value::BYTES_MAX).then(|| arrival.reply(loaded));
             bytes += found.as_ref().map_or(0, Found::size_bytes);

@@ -52,7 +52,7 @@ type Copies = BTreeMap<(Participant, CopyRole), Vec<Bytes>>;
 enum RoleChange {
     Lower,
     Raise,
-    /// Displaces no value of the new role, which may still await its handoff.
+    /// Raises a role only if that evicts no value of the new role, because such a value may still await its handoff.
     RaiseIntoRoom,
 }
 
@@ -88,7 +88,7 @@ impl Local {
         self.shared().lookup.view.wait_for(|_| self.group().ownership != before.ownership).await;
     }
 
-    /// Gives the values to their new owners, and returns the group that has those.
+    /// Hands the values off to their new owners, and returns the group from which it has taken those owners.
     async fn follow_change(&self, before: &Group) -> Arc<Group> {
         let changed = Instant::now();
         let settle = self.shared().context.config.profile.settle();
@@ -112,7 +112,8 @@ impl Local {
         group
     }
 
-    /// Raises the roles of values at each change. They are lowered only after their handoff, which an eviction would prevent.
+    /// Raises the roles of values at each change of the owners. A role is lowered only after the handoff, or the value could be evicted
+    /// before it is handed off.
     async fn keep_promoting(&self) {
         loop {
             let group = self.group();
@@ -146,7 +147,7 @@ impl Local {
         self.handoff.lock().expect("no panic under this lock")
     }
 
-    /// Moves the values towards the roles that are due, with one kind of change after the other.
+    /// Gives each value the role that the current group calls for, in one pass for each of `changes`.
     async fn assign_roles(&self, changes: &[RoleChange]) {
         let held = self.store.collect(|id, _, role| Some((id.clone(), role))).await;
         for change in changes {
@@ -207,7 +208,7 @@ impl Local {
             let old = self.owners(before, &id);
             let new = self.owners(&group, &id);
             let is_owner = old.is_empty() || old.iter().chain(&new).any(|owner| owner.node == *me);
-            // It may have been an owner only between two changes.
+            // This node may have been an owner only between two changes, so that neither `old` nor `new` shows it.
             let is_demoted = role > CopyRole::of(new.iter().position(|owner| owner.node == *me));
             if is_demoted || (is_owner && (old != new || received >= disputed)) {
                 ids.push(id);
@@ -287,8 +288,8 @@ impl Local {
         }
     }
 
-    /// Waits until this node has handed off the keys that it no longer leads. In a rolling restart, those take the room that it needs
-    /// for the keys of the next node that stops.
+    /// Waits until this node has handed off the keys that it no longer leads. In a rolling restart, their values take up the memory that
+    /// it needs for the keys of the next node that stops.
     async fn until_roles_follow_departure(&self, leaving: &NodeName) {
         let has_followed = |ownership: &u64| {
             let group = self.group();

@@ -1,6 +1,7 @@
 //! Copies a value to its owners after its load.
 //!
-//! A small value is [pushed](crate::core::app::Stamp). Otherwise the owner pulls it, so that the transfer starts with its own ticket.
+//! A small value is pushed, with a [`Stamp`] which proves that it has missed no invalidation. Otherwise the owner pulls the value, so that
+//! the transfer starts with the owner's own [ticket](super::store::Ticket).
 
 use std::{sync::Arc, time::Duration};
 
@@ -74,7 +75,7 @@ impl Local {
         }
     }
 
-    /// Stores a push, if that is small. Returns what is left of it.
+    /// Stores the values of a small push inline. Returns the reply, or the values that are left for [`Self::on_push`].
     pub(super) fn begin_push(&self, mut push: Push) -> CallProgress<Option<Stamp>, Push> {
         if push.values.iter().map(Pushed::size_bytes).sum::<usize>() <= QUICK_BYTES_MAX {
             push.values.retain_mut(|pushed| !self.take_pushed(pushed));
@@ -128,7 +129,7 @@ impl Local {
         }
     }
 
-    /// Copies the values of `ids`, even if their leader stops waiting for that.
+    /// Copies the values of `ids` from their leader, even if the leader stops waiting for the copy.
     async fn pull(self: &Arc<Self>, from: NodeName, mut ids: Vec<Bytes>) {
         let local = self.clone();
         let copy = async move {

@@ -61,7 +61,7 @@ impl LoadContext {
 pub(super) enum Answer {
     /// Its value, or its absence.
     Known(Option<Value>),
-    /// A batch loader has not returned it, but a key that was not asked for, which may be another spelling of it.
+    /// A batch loader has omitted the key, but has returned one that was not asked for, which may be another spelling of this key.
     Unknown,
 }
 

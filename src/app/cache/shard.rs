@@ -11,12 +11,13 @@ use crate::core::app::{CopyRole, RoleBudget, RoleBytes};
 
 /// The memory of an entry beside its key and value: its slot, with the spare capacity of the table, and the headers of its allocations.
 const ENTRY_BYTES: u64 = 256;
-/// A table recomputes the share of its hot entries whenever its capacity changes. In these units, that has no rounding error.
+/// Weights are bytes times this factor. A table recomputes its [`HotShare`] whenever its capacity changes, and in these units the result
+/// has no rounding error.
 const UNITS_PER_BYTE: u64 = 32;
 /// More than any machine has, and exact as a float.
 const BYTES_MAX: u64 = 1 << 47;
 
-/// One of so many insertions counts as a use (bimodal insertion; Qureshi et al., 2007). Otherwise many small values that are read in a
+/// One insertion in this many counts as a use (bimodal insertion; Qureshi et al., 2007). Otherwise many small values that are read in a
 /// cycle would never displace a few large ones that nobody reads, because a table remembers only as many evicted keys as it has entries.
 const INSERTIONS_PER_USE: u64 = 32;
 
@@ -28,7 +29,8 @@ pub(super) struct Shard {
     insertions: u64,
 }
 
-/// How much of a table may be hot, which is also the size of its largest entry.
+/// The part of a table's capacity for *hot* entries, which have been used again since their insertion. It also limits
+/// the size of an entry.
 #[derive(Clone, Copy)]
 pub(super) enum HotShare {
     /// New entries have the rest, so that a scan does not displace hot ones.
@@ -75,7 +77,7 @@ impl Shard {
             HotShare::Most => 1.0 - 1.0 / UNITS_PER_BYTE as f64,
             HotShare::All => 1.0,
         };
-        // A table remembers evicted keys, and keeps one that returns in time.
+        // A table remembers evicted keys (ghost entries), and treats a key as hot if it is inserted again while it is remembered.
         let mut options = OptionsBuilder::new();
         options.weight_capacity(UNITS_PER_BYTE).hot_allocation(hot_allocation).ghost_allocation(1.0);
         let table = |_| {
@@ -194,7 +196,8 @@ impl Shard {
         if role == CopyRole::Reader {
             return;
         }
-        // What the application reads competes as a reader's copy too. The earlier value of `id` must not come back.
+        // An evicted value that the application has read gets a second chance as a reader's copy.
+        // The earlier value of `id` must not come back that way.
         for (other_id, held) in displaced.into_iter().filter(|(other_id, _)| *other_id != id) {
             self.place(other_id, held, CopyRole::Reader);
         }

@@ -1,4 +1,5 @@
-//! The limit on concurrent loads. Those with a reader get their slots first, in the [order](crate::core::app::turns) of an actor's calls.
+//! The semaphore for `max_concurrent_loads`, whose permits are called slots. Loads that a reader waits for get their slots first, in the
+//! same [order](crate::core::app::turns) as an actor's calls.
 //!
 //! A loader gives up its slot while it reads a cache, because that read may need one too.
 
@@ -18,7 +19,7 @@ pub(super) struct Slots {
     semaphore: Option<Arc<Semaphore>>,
     /// The number of queued loads that have a reader.
     awaited: watch::Sender<usize>,
-    /// Their queue.
+    /// The queue of the loads that have a reader.
     foreground: Arc<Turns<()>>,
     /// The queue of the other loads.
     background: tokio::sync::Mutex<()>,
@@ -86,7 +87,7 @@ impl Slots {
     }
 }
 
-/// Completes when any of `keys` has a reader, or when none has.
+/// Completes when any of `keys` has a reader if `is_read` is true, and otherwise when none has.
 async fn until_read(keys: &[Interest], is_read: bool) {
     while keys.iter().any(Interest::is_read) != is_read {
         let changes = keys.iter().map(|key| key.until_read(is_read).boxed());

@@ -127,12 +127,12 @@ impl Store {
         self.entries.shard(id).write().update(id, |entry| entry.reload.get_or_insert_default().clone())
     }
 
-    /// Returns how often tickets have been voided: by each block, unblock, replay and emptying.
+    /// Returns how often tickets have been voided. Each block and unblock counts, and so does each removal by a replay or of all values.
     pub(super) fn invalidations(&self) -> u64 {
         self.writers().invalidations
     }
 
-    /// Stores a value whose load began after this many [invalidations](Store::invalidations). Returns false if there has been another.
+    /// Stores a value whose load began when [`Store::invalidations`] returned `invalidations`. Returns false if that count has changed.
     pub(super) fn insert_pushed(&self, id: &Bytes, entry: &Entry, role: CopyRole, invalidations: u64) -> bool {
         let mut writers = self.writers();
         writers.invalidations == invalidations && self.insert(&mut writers, id, entry, role)

@@ -99,7 +99,7 @@ impl Local {
     }
 }
 
-/// Returns the value, and its encoding. That is kept if this node's type cannot reproduce it.
+/// Returns the value and its encoding. The store keeps the encoding if this node's type cannot reproduce it.
 fn decode(codec: &ValueCodec, bytes: Bytes, fields: Fields) -> Result<(Value, Encoding), String> {
     let value = (codec.decode)(&bytes)?;
     let ours = (codec.fields)(&value);

@@ -142,7 +142,7 @@ fn request(id: &KeyId, key: Bytes) -> Get {
     Get { id: id.to_bytes(), key, purpose: Purpose::Read }
 }
 
-/// Keeps a durable handler that passes `error` on from recording it for an idempotency key.
+/// Marks `error` as temporary, so that a durable handler that fails with it records no outcome for its idempotency key.
 fn note_failure(error: &CacheError) {
     if let Some(run) = HandlerRun::current() {
         run.note_temporary(error);

@@ -74,7 +74,7 @@ where
     serve_quickly(handlers, service, link, |_, call| CallProgress::Left(call), handle)
 }
 
-/// Like [`serve`], but `begin` first does what takes neither a wait nor much time. It runs in the connection's reader.
+/// Like [`serve`], with a fast path: `begin` runs first, inline in the task that reads the connection. It must be quick and must not wait.
 pub(crate) fn serve_quickly<T, C, F>(
     handlers: Handlers,
     (service, version): (&str, u16),

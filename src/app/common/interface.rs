@@ -52,7 +52,7 @@ pub(crate) struct StoreSettings {
     pub(crate) are_shared: bool,
     /// See [`NodeBuilder::replaces_store`](crate::NodeBuilder::replaces_store).
     pub(crate) replaced: BTreeSet<u64>,
-    /// False if the node has made up its credentials, because it runs alone.
+    /// False if the node has generated its own credentials, because it runs alone.
     pub(crate) has_key: bool,
 }
 
@@ -64,7 +64,7 @@ impl Home {
         }
     }
 
-    /// Calls `review` in each round while this node is aside. It never returns.
+    /// Calls `review` in each gossip round while this node has [stepped aside](crate::core::membership::Stalls). It never returns.
     pub(crate) async fn while_aside(&self, review: impl Fn()) {
         let views = &self.shared.lookup.view;
         let interval = self.shared.context.config.profile.gossip_interval;

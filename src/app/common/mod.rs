@@ -7,7 +7,7 @@
 //! | `isolated` | errors and panics of application code |
 //! | `calls` | typed calls between the participants, on the request path |
 //! | `deadlock` | finds actors and loaders that wait for each other |
-//! | `turns` | the lock at which calls wait for their durable actor, and loads for a slot |
+//! | `turns` | an async mutex, at which calls wait for their durable actor, and a cache's loads wait for a slot |
 //! | `retry` | the pause between two attempts |
 //! | `meter`, `spans` | the counters of an actor type; traces and log lines |
 //!

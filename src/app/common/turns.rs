@@ -1,4 +1,6 @@
-//! The lock at which calls wait for their durable actor, and loads for a slot. Its [`Queue`] decides who is next.
+//! An async mutex whose [`Queue`] decides which waiter is next. A [`Turn`] is its guard.
+//!
+//! Calls wait at one for their durable actor, and the loads of a cache wait at one for a slot.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -19,14 +21,14 @@ struct State<T> {
     queue: Queue<oneshot::Sender<T>>,
 }
 
-/// The right to use the value. Dropping it before [`Turn::begin`] counts as giving up.
+/// The guard of the mutex. Dropping it before [`Turn::begin`] counts as giving up, which the [`Queue`] takes as a sign of overload.
 pub(crate) struct Turn<T> {
     turns: Arc<Turns<T>>,
     value: Option<T>,
     wait: Option<Wait<T>>,
 }
 
-/// A turn that may not have come yet.
+/// A place in the queue, which becomes a [`Turn`] when the mutex is granted.
 pub(crate) struct Place<T>(Turn<T>);
 
 struct Wait<T> {

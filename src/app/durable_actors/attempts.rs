@@ -1,4 +1,4 @@
-//! Writes the records that count [attempts which end with their process](crate::core::app::attempts), and looks for those.
+//! Records an attempt before it runs, so that [a crash counts as its failure](crate::core::app::attempts), and looks for such records.
 
 use std::time::Duration;
 

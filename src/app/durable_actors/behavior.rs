@@ -97,7 +97,7 @@ impl Settings {
     }
 }
 
-/// Compares the names, because generic code cannot tell otherwise.
+/// Returns whether `name` is the type name of a `Result`. Generic code has no other way to tell.
 fn is_result(name: &str) -> bool {
     name.split('<').next() == type_name::<Result<(), ()>>().split('<').next()
 }

@@ -88,10 +88,10 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// How long the outcome of [`ask_once`](super::DurableHandle::ask_once) is kept, by the store's clock. Choose more than your clients
     /// keep retrying, and more than the request timeout.
     const KEY_RETENTION: Duration = Duration::from_secs(24 * 3_600);
-    /// What an `Err` does with the changes of its call. A type whose [`Reply`](Durable::Reply) is a `Result` has to declare that.
+    /// Whether an `Err` reply undoes or keeps the changes of its call. A type whose [`Reply`](Durable::Reply) is a `Result` must set this.
     const ON_ERR: OnErr<Self::Reply> = OnErr::UNDECLARED;
-    /// The fields that the ids had before an intended change, as the error of a call shows them, such as `"{tenant,number}"`. Their
-    /// actors stay in the store, and those with the new fields start empty.
+    /// The fields that the ids had before an intended change, such as `"{tenant,number}"`. Copy the text from the error of a refused call.
+    /// Actors with the former ids stay in the store, and actors with the new ids start empty.
     const FORMER_ID_FIELDS: &'static [&'static str] = &[];
     /// Returns what SQL queries see of a state in the view `datad_summaries`, as in `Some(|state| Summary::of(&state.status))`.
     /// It is called for each change. In a [`durable`](crate::durable) block, put `#[summary]` on a method instead.
@@ -163,7 +163,8 @@ pub struct Context {
     actor: ActorContext,
     pub(super) run: Arc<HandlerRun>,
     message: Option<Arc<MessageRun>>,
-    /// What is the same in each run for this request. A plain call runs once, and gets a random one.
+    /// Identifies the request, and stays the same when it is handled again. A call without an idempotency key runs
+    /// once, and gets a random id.
     request_id: OnceLock<String>,
     outbox: Mutex<Outbox>,
     is_refused: AtomicBool,
@@ -443,7 +444,7 @@ pub enum DurableError {
     KeyReused(String),
 }
 
-/// The whole answer to a successful call, encoded. That precedes the save, so that a reply which cannot travel undoes its call.
+/// The encoded reply to a successful call. It is encoded before the save, so that a reply which cannot be encoded undoes its call.
 #[derive(Default)]
 pub(super) struct ReplyLine(pub(super) Bytes);
 

@@ -68,7 +68,7 @@ enum End {
     /// The queue is left to wake-ups and the poll.
     Idle,
     Again(Duration),
-    /// It has to wait for a permit, and lets go of the actor for that.
+    /// The delivery has to wait for a handler permit, and releases the actor while it waits.
     NeedsPermit,
     Failed(Box<Failure>),
 }

@@ -28,7 +28,7 @@ impl Due {
             Self::At(time) if unix_ms(time) > UNIX_MS_MAX => {
                 return Err("the due time is after the year 9999".to_owned());
             }
-            // The time 0 stands for a message without one.
+            // A due time of 0 means that a message has none, so the earliest time is 1.
             Self::At(time) => message.at_ms = Some(unix_ms(time).max(1)),
         }
         Ok(())

@@ -31,7 +31,7 @@ pub struct DurableHandle<D> {
 /// What happens if a call is made again, as it is by a handler that runs again.
 #[derive(Debug, Default)]
 pub enum Repetition {
-    /// It takes effect again, so a durable handler may only read by it.
+    /// It takes effect again. So the handler of a durable actor may use such a call only to read.
     #[default]
     Unsafe,
     /// The application says that this does no harm.
@@ -63,7 +63,7 @@ impl<D: Durable> DurableHandle<D> {
         self.call(Repetition::Unsafe, request).await
     }
 
-    /// Like [`ask`](Self::ask), but the handler of a durable actor may change this one by it. See
+    /// Like [`ask`](Self::ask), but the call may change this actor even if the handler of a durable actor makes it. See
     /// [`Call::repeatable`](crate::methods::Call::repeatable).
     ///
     /// # Errors
@@ -148,7 +148,7 @@ impl Repetition {
 #[derive(Clone, Copy)]
 enum Caller<'a> {
     Application,
-    /// A durable handler, whose call may change nothing.
+    /// The handler of a durable actor, whose call must not change anything.
     Reader(&'a HandlerRun),
     Writer(&'a HandlerRun),
 }
@@ -171,7 +171,7 @@ impl<'a> Caller<'a> {
         Some(run)
     }
 
-    /// Does what has to precede the call.
+    /// Checks the id before the call. For a handler, it also waits until the state that the handler sees is saved.
     fn prepare(self, route: &'a Route<'_>, id_check: Option<&'a IdCheck>) -> BoxFuture<'a, Result<(), DurableError>> {
         Box::pin(async move {
             let checked = match id_check {

@@ -1,7 +1,7 @@
-//! A delivery's permit of `CONCURRENT_HANDLERS_MAX`.
+//! A delivery's permit from the semaphore that enforces `CONCURRENT_HANDLERS_MAX`.
 //!
-//! A delivery takes it before it loads its actor's state, and returns it before it waits for its saves. It never waits for a permit
-//! in between: it lets go of the actor, and starts again. So the memory of a backlog follows the permits, not its length.
+//! A delivery takes the permit before it loads its actor's state, and returns it before it waits for its saves. If it needs another permit
+//! in between, it releases the actor and starts again. So the memory for a backlog grows with the number of permits, not of messages.
 
 use std::{pin::pin, time::Duration};
 
@@ -10,14 +10,14 @@ use tokio::time::timeout;
 use super::{host::Host, instance::Instance, quota::Permit};
 use crate::core::app::deliveries::{Delivery, Lane, SLOW_AFTER};
 
-/// How long a delivery's handlers may keep a permit for which others wait. Quick ones thus share a read and a save.
+/// How long a delivery's handlers may keep a permit that others wait for. Quick handlers thus share one read and one save.
 const TIME_SLICE: Duration = Duration::from_millis(100);
 
-/// Without a limit, it is always held.
+/// A permit that can be released and taken again. If the type has no limit, it always counts as held.
 pub(super) struct HandlerPermit<'a> {
     host: &'a Host,
     delivery: &'a Delivery,
-    /// With the host's lane in which it was granted.
+    /// The permit, and the host's lane in which it was granted.
     held: Option<(Permit<'a>, Lane)>,
     /// A permit is lent out only once, or an actor with one slow call after another would never get its messages.
     was_lent: bool,
@@ -55,7 +55,8 @@ impl<'a> HandlerPermit<'a> {
         !self.try_hold(lane)
     }
 
-    /// Awaits the actor. Behind a slow call, which has the state in memory anyway, others may use the permit.
+    /// Awaits `wait`, the wait for the actor. Behind a slow call it releases the permit, because that call keeps the
+    /// state in memory anyway.
     pub(super) async fn lend_during<T>(&mut self, instance: &Instance, wait: impl Future<Output = T>) -> T {
         let mut wait = pin!(wait);
         while self.held.is_some() && !self.was_lent {

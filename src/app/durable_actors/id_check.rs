@@ -1,7 +1,7 @@
 //! Refuses an id whose fields differ from those of the stored ids, because its actor would start empty.
 //!
-//! A node asks once for each type and [shape](IdShape): a host before a call or a watch, and its own store before a message.
-//! A transaction has no node to ask, so the host checks its message before the handler runs.
+//! A node checks each type and [shape](IdShape) once. Before a call or a watch it asks a host, and before a message it reads its own
+//! store. A message from a transaction is sent without a node, so the receiver's host checks it before the handler runs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ use crate::{
 };
 
 const PAGE_IDS: usize = 500;
-/// How many pages are compared from the start, after the one that follows the id itself. The first usually has a like id.
+/// The search reads the page after the id itself, and then up to this many pages from the start. The first page usually has a matching id.
 const PAGES_MAX: usize = 200;
 
 /// A usable id.
@@ -52,7 +52,7 @@ pub(super) struct IdCheck {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum IdVerdict {
-    /// That holds for all ids of its shape.
+    /// The verdict holds for all ids of the same shape.
     Allowed,
     Refused {
         fields: String,
@@ -114,7 +114,7 @@ impl IdCheck {
         allowed(client).get(protocol.name()).is_some_and(|shapes| shapes.contains(&self.shape))
     }
 
-    /// Asks a host, unless the shape has passed. Hosts of release 0.7.0 cannot tell.
+    /// Asks a host to check the id, unless its shape has passed before. Hosts of release 0.7.0 lack this check.
     pub(super) async fn at_host(&self, client: &Client, protocol: &'static Protocol, key: &Key) -> Result<(), IdError> {
         let shared = client.shared();
         let deadline = Instant::now() + shared.context.config.request_timeout;
@@ -181,7 +181,7 @@ impl StoredIds {
     }
 }
 
-/// Returns the fields of a stored id that differ from those of `id`, unless another has the same.
+/// Returns the fields of a stored id whose fields differ from those of `id`. Returns `None` if any stored id has the same fields as `id`.
 async fn find_other_fields(
     monitor: &Monitor,
     store: &dyn MessageStore,

@@ -132,8 +132,10 @@ impl DurableActors {
         self.discard_at(key, message.id).await
     }
 
-    /// Writes the [summary](Durable::SUMMARY) of each stored actor again, beside the running calls. It changes no state and no version.
-    /// If this node hosts the type, it uses its own code. Call it once all hosts have that code, or their saves undo a part of it.
+    /// Rewrites the [summary](Durable::SUMMARY) of each stored actor, while calls keep running. It changes no state and no version.
+    ///
+    /// If this node hosts the type, it computes the summaries with its own code. Call it once all hosts run that code, because a host with
+    /// older code writes an old summary with each save.
     ///
     /// # Errors
     /// See [`InspectError`]. Some summaries may have been written.

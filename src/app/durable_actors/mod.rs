@@ -9,7 +9,7 @@
 // | `behavior` | hides the actor's types from the host |
 // | `registration`, `host` | registers a type, and keeps the table of its actors |
 // | `instance`, `state` | one actor in memory |
-// | `admit`, `withdrawals`, `run`, `reply` | a call: its wait, the end of that, its handler and save, and its reply |
+// | `admit`, `withdrawals`, `run`, `reply` | a call: its wait, its withdrawal by the caller, its handler and save, and its reply |
 // | `outbox`, `wake`, `poll`, `deliver` | a message or a timer: its sender, how its host finds it, and its receiver |
 // | `prepared` | a message in the application's transaction |
 // | `summaries`, `summarize` | whether the store takes summaries; counting and refreshing them |

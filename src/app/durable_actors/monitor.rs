@@ -74,12 +74,12 @@ struct Status {
     report: StoreReport,
     health: StoreHealth,
     trial: Trial,
-    /// Whether the store has ever taken a write of this process, or that of a check.
+    /// Whether any write of this process has succeeded, including the write of a health check.
     has_taken_write: bool,
     tenancy: Tenancy,
     /// Why the store has not told which cluster hosts, if its last request for that has failed.
     tenancy_failure: Option<String>,
-    /// The stores that this node's may replace: those of the setting, and its own former ones.
+    /// The identities of the stores that this node's store may replace: those given to `replaces_store`, and this node's former ones.
     replaced: BTreeSet<u64>,
     /// The stores of the other nodes, as last seen.
     others: BTreeSet<u64>,
@@ -288,7 +288,7 @@ impl Monitor {
         status.is_identified && status.tenancy != Tenancy::Undecided
     }
 
-    /// Waits until the store [is settled](Self::is_settled). Without that, an actor could start from the wrong one.
+    /// Waits until the store [is settled](Self::is_settled). Otherwise an actor could load its state from the wrong store.
     pub(super) async fn settle(&self) -> Result<(), Unfit> {
         if !self.status().is_identified {
             self.checks.join_running(&Depth::Identity, self.check(Depth::Identity)).await;
@@ -309,7 +309,7 @@ impl Monitor {
         }
     }
 
-    /// Takes in how an attempt to decide the tenancy has ended.
+    /// Records why the latest attempt to decide which cluster hosts has failed, or `None` if it has not failed.
     pub(super) fn set_tenancy_failure(&self, failure: Option<String>) {
         let mut status = self.status();
         status.tenancy_failure = failure.filter(|_| status.tenancy == Tenancy::Undecided);
@@ -347,7 +347,7 @@ impl Monitor {
         }
     }
 
-    /// Takes in whether a heartbeat was written. Until one was, a failure may mean that the store is read-only.
+    /// Records whether a heartbeat was written. Before the first successful write, a failure may mean that the store is read-only.
     pub(super) async fn note_heartbeat(&self, is_written: bool) {
         let has_taken_write = {
             let mut status = self.status();
@@ -432,7 +432,8 @@ impl Monitor {
         }
     }
 
-    /// Reads a row, unless that has worked before. Returns whether it has by now. A failure is no verdict, since a store may reject the id.
+    /// Tests the store with a read, unless one has succeeded before. Returns whether any has succeeded.
+    /// A failure does not prove that the store is down, because a store may reject the id of the check.
     async fn try_out(&self) -> bool {
         if self.status().trial == Trial::Passed {
             return true;

@@ -32,12 +32,12 @@ const ALL_TYPES: &str = "*";
 const HEARTBEATS_PER_SNAPSHOT: u64 = 3;
 /// Calls wait while it is undecided which cluster hosts.
 const UNDECIDED_INTERVAL: Duration = Duration::from_millis(500);
-/// How often one turn reads the row of clusters, if other nodes keep writing it.
+/// The most reads of the row of clusters in one check. It is read again after each write or conflict.
 const READS_MAX: usize = 4;
 /// A database may reject the rows for good, and log each attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// What one node's turns share.
+/// The state that a node keeps between its checks for other clusters.
 struct Lookout {
     seniority: Seniority,
     heartbeats: u64,
@@ -85,7 +85,7 @@ impl Host {
             swapped = self.swap_heartbeat(lookout, &own).await;
             self.monitor.note_heartbeat(swapped.is_ok()).await;
         }
-        // The first swap of a store finds nothing, but the second does.
+        // The first swap in a new store returns nothing. Only a second one shows whether the store keeps heartbeats.
         if swapped.is_ok() && lookout.takes_part.is_none() {
             swapped = self.swap_heartbeat(lookout, &own).await;
             if swapped.is_ok() && !*lookout.takes_part.get_or_insert(false) {
@@ -138,7 +138,8 @@ impl Host {
         Ok(())
     }
 
-    /// Reads the type's row of clusters, and writes it until `seniority` agrees with it. At first, it does so with that of all types too.
+    /// Reads the type's row of clusters, and writes it until `seniority` agrees with it.
+    /// Until this cluster is in the row of all types, it reads and updates that row too.
     async fn follow_clusters(&self, seniority: &mut Seniority, own: &ClusterId) -> Result<(), String> {
         let context = &self.shared().context;
         let mut version_of_all = None;

@@ -55,7 +55,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Keeps it from becoming the outcome of an idempotency key, if a retry can help.
+    /// Marks this error as temporary if a retry can help, so that it is not recorded as the outcome of an idempotency key.
     pub(super) fn note_in(&self, run: &HandlerRun) {
         if matches!(self, Self::Unsupported(_) | Self::Full(_)) {
             run.note_temporary(self);

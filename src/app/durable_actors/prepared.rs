@@ -19,7 +19,8 @@ use crate::{
     world::Machine,
 };
 
-/// Plain SQL cannot raise an error. So for a type without a heartbeat, both statements convert a text that explains why they fail.
+/// Plain SQL cannot raise an error. So if no host has written a heartbeat for the type, both statements force a conversion error, on a
+/// text that explains the failure.
 /// A due time that starts with a plus is a delay.
 const POSTGRES: &str = "INSERT INTO datad_messages (actor, id, queue, position, message, created_ms, due_ms, body)
     SELECT actor, id, queue, coalesce(

@@ -1,5 +1,6 @@
 //! The stored form of a state: a CBOR map with the type's `version`, the `fields` that a reader must know, and the encoded `state`.
-//! A message has the same form. In one from a transaction, the shape of the receiver's id follows as a second CBOR item, if that id has fields.
+//! A message has the same form. If it comes from a transaction and the receiver's id has fields, the id's shape
+//! follows as a second CBOR item.
 
 use std::any::type_name;
 
@@ -163,7 +164,7 @@ fn build_record(version: u16, value: &Original<'_>, state: Bytes) -> Bytes {
 #[derive(Clone)]
 pub(super) struct Snapshot {
     state: Bytes,
-    /// Shows changes that the format of `state` hides, so that they get another format or an error.
+    /// Detects changes that the format of `state` cannot represent, so that such a value is saved in another format or causes an error.
     digest: Digest,
     /// Set while `state` does not decode to the value, which only a default or a migration can cause.
     origin: Option<Box<Origin>>,

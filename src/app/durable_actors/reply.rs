@@ -1,4 +1,4 @@
-//! A call between its handler and its reply, and what it is told if its [round](crate::core::app::commits) fails.
+//! A call between its handler and its reply, and the error that it gets if its [group commit](crate::core::app::commits) fails.
 
 use tokio::sync::oneshot;
 use tracing::Span;

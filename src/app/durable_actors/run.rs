@@ -1,5 +1,5 @@
-//! The second half of a call: its handler, and the [round](crate::core::app::commits) that releases its reply. It does not
-//! end with its caller.
+//! The second half of a call: its handler, and the [round of group commit](crate::core::app::commits) that releases its reply. This half
+//! continues even if the caller leaves.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -33,7 +33,8 @@ use crate::{
 const ERROR_CHARACTERS_MAX: usize = 100_000;
 
 impl InUse {
-    /// Starts the handler of a message or a timer. The first receiver completes when that has returned, and the second has the response.
+    /// Starts the handler of a message or a timer. The first receiver completes when the handler has returned; the
+    /// second gets the response.
     pub(super) fn start(self, turn: Turn, job: Job) -> (oneshot::Receiver<()>, oneshot::Receiver<Response>) {
         let (port, response) = oneshot::channel();
         let (running, returned) = oneshot::channel();
@@ -83,7 +84,7 @@ impl InUse {
         let applied = tokio::select! {
             biased;
             applied = handler.instrument(spans::actor(&span, host.name(), &self.key)).instrument(span.clone()) => applied,
-            // Most handlers return at once, so this is built only when it is polled.
+            // Most handlers return at once, so the future for the timeout is allocated only when it is polled.
             reason = async { Box::pin(self.overdue(&cause)).await } => {
                 // A shutdown is no outcome of the request, so the next host handles that again.
                 if !is_plain_call && host.shared().context.services.departing.is_cancelled() {

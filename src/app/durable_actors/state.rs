@@ -36,7 +36,8 @@ pub(super) const WOULD_CHANGE: &str = "a durable actor's handler cannot change a
 
 pub(super) enum Cause {
     Call,
-    /// A plain call from the handler of a durable actor.
+    /// A call from the handler of a durable actor, which has no idempotency key and is not marked as repeatable. It
+    /// must not change anything.
     Read,
     /// A call whose idempotency key has no outcome yet, with its encoded request.
     Once {
@@ -178,7 +179,7 @@ fn refusal(
     Ok((reply, change))
 }
 
-/// Notes the temporary causes of `error`. It may come from a task or a value in which the run was not known.
+/// Records the temporary errors among the causes of `error`. They may have arisen where `run` was unknown, such as in a spawned task.
 fn note_causes(error: &anyhow::Error, run: &HandlerRun) {
     for cause in error.chain() {
         if let Some(cause) = cause.downcast_ref::<SendError>() {

@@ -111,10 +111,10 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Replaces the record of `id`, which is no actor, and returns the former one. The write need not be durable, and should wait for
-    /// nothing. The default stores nothing. A wrapper has to pass this on.
+    /// Replaces the heartbeat record at `id`, which names no actor, and returns the former record. The write need not be durable, and
+    /// should wait for nothing. The default stores nothing. A store that wraps another has to forward this call.
     ///
-    /// Hosts keep a second cluster out by that, and by one state for each type, whose `actor` is `datad-gossip/clusters`.
+    /// Hosts keep a second cluster out with these heartbeats, and with one state for each type, whose `actor` is `datad-gossip/clusters`.
     ///
     /// # Errors
     /// The database cannot be written. That has no other effect.
@@ -256,12 +256,13 @@ pub trait MessageStore: Send + Sync {
     }
 
     /// Returns whether [`commit`](Self::commit) stores the due times of [`NewMessage::due_ms`](crate::durable_actors::NewMessage::due_ms).
-    /// Otherwise it gets only delays, and a timer at a time fails.
+    /// Otherwise `commit` gets only delays, and setting a timer for an absolute time fails.
     fn has_dates(&self) -> bool {
         false
     }
 
-    /// Returns the time, for [`Context::now`](super::Context::now) and to count attempts. With `None`, a handler that kills its process is retried at once, without end.
+    /// Returns the time, for [`Context::now`](super::Context::now) and to count attempts. With `None`, a handler that kills its process is
+    /// retried at once, without end.
     async fn now_ms(&self) -> Result<Option<u64>, BoxError>;
 
     /// If the message has the failures and the error of `attempt`: counts a failure, stores the note as its error, and makes it due after
@@ -292,7 +293,7 @@ pub trait SummaryStore: Send + Sync {
     /// Adds the columns and the view if necessary.
     async fn prepare_summaries(&self) -> Result<SummarySetup, BoxError>;
 
-    /// Like [`MessageStore::commit`]. A change of the state replaces the summary, and any other keeps a current one current.
+    /// Like [`MessageStore::commit`]. A change of the state replaces the summary. After any other change, a current summary stays current.
     async fn commit_with_summary(&self, id: &StateId, expected: u64, change: &Change) -> Result<Committed, SaveError>;
 
     /// Sets the summary of an actor that still has this `state`, without advancing its version.
@@ -303,7 +304,7 @@ pub trait SummaryStore: Send + Sync {
     async fn sweep_summaries(&self, after: &StateId, limit: usize) -> Result<(u64, Option<String>), BoxError>;
 }
 
-/// The cause of a [`SaveError::NotApplied`] that may be a value of the write, such as its summary.
+/// Marks the cause of a [`SaveError::NotApplied`]: the database may have rejected a value in the write, such as its summary.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 #[cfg_attr(

@@ -15,7 +15,7 @@ use crate::{
     util::log_throttle::LogThrottle,
 };
 
-/// Calls wait for the first setup, so that they have summaries. It tries this often to get the table's lock.
+/// How many attempts the first setup makes to get the table's lock. Calls wait for that setup, so that their saves have summaries.
 const FIRST_ATTEMPTS: usize = 4;
 /// Saves queue behind an attempt, so they get this much time before the next one.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(250);

@@ -38,7 +38,7 @@ pub struct RefreshedSummaries {
     pub failed: u64,
 }
 
-/// Refreshes the summaries of one page of ids. The reply has the place of the next page too.
+/// Refreshes the summaries of one page of ids. The reply also has the cursor of the next page.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RefreshSummaries(pub(super) Cursor);
 

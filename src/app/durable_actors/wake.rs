@@ -81,7 +81,7 @@ impl Host {
     /// Wakes the receivers of what the actor of `key` has just saved.
     pub(super) fn announce_rows(self: &Arc<Self>, key: &Key, change: &Change, lengths: &[u64]) {
         for timer in change.timers.values().flatten() {
-            // For a timer at a time, this node's clock is only a guess at the store's. The poll makes up for a wrong one.
+            // For a timer with an absolute time, this node's clock only estimates the store's. If it is wrong, the poll finds the timer.
             let now_ms = self.shared().context.world.unix_ms();
             let delay = Duration::from_millis(timer.due_ms(now_ms).saturating_sub(now_ms));
             self.wake_after(delay, key.clone(), timer.queue.name.clone(), Lane::Timers);

@@ -15,7 +15,7 @@ type Waiting = BTreeMap<(Key, CallId), oneshot::Sender<()>>;
 #[derive(Default)]
 pub(super) struct Withdrawals(Mutex<Waiting>);
 
-/// Ends the time in which a call can be withdrawn.
+/// A guard. The call can be withdrawn until it is dropped.
 struct Listed<'a>(&'a Withdrawals, (Key, CallId));
 
 impl Withdrawals {

@@ -1,4 +1,5 @@
-//! Takes a node that has stepped aside out of an actor type's group, once it has handed over all its actors.
+//! Takes a node that has [stepped aside](crate::core::membership::Stalls) out of an actor type's group, after the
+//! handoff of all its actors.
 //!
 //! Nobody asks an absent node for its vote. So it starts no instance until it has announced its return.
 

@@ -26,7 +26,7 @@ use crate::{
     runtime::context::CalledType,
 };
 
-/// Until then, an attempt only waits for its reply. It notices neither the death of a node nor a cycle.
+/// For this long, an attempt only waits for its reply. It does not yet watch for the death of a node or for a deadlock.
 const QUICK_REPLY: Duration = Duration::from_millis(50);
 
 /// The client that requests to actors count as if each takes a stream, so that they cannot take all streams to a peer.
@@ -63,7 +63,7 @@ pub(super) struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    /// Sends the order, if that needs no wait.
+    /// Sends the request, if that is possible without waiting.
     pub(super) fn start(&self) -> Option<Replies<CallError>> {
         self.call().start_if_connected(self.client.shared(), &self.node)
     }
@@ -85,7 +85,7 @@ impl Delivery<'_> {
         }
     }
 
-    /// Returns the outcome of the attempt, and sends its order unless that has been [`started`](Self::start).
+    /// Returns the outcome of the attempt. It first sends the request, unless the attempt has been [`started`](Self::start).
     pub(super) async fn finish(&self, mut started: Option<Replies<CallError>>) -> Sent {
         let shared = self.client.shared();
         if started.is_none() {

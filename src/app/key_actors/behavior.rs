@@ -26,7 +26,7 @@ type Question = (Payload, Box<dyn PendingReply>);
 /// An actor, and the handle that completes when it has stopped.
 type Spawned = Result<(ActorCell, JoinHandle<()>), SpawnErr>;
 
-/// An actor type in memory without its types.
+/// A key actor type, with its Rust types erased.
 pub(crate) struct Behavior {
     pub(crate) protocol: &'static Protocol,
     pub(crate) idle_timeout: Duration,

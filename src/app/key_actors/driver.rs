@@ -1,7 +1,7 @@
 //! The task that carries out the [handoff protocol](crate::core::app::handoff) for one key: it claims the key, runs
 //! the instance, and offers its state to the next host.
 //!
-//! While an instance only waits for calls, its driver ends. Whatever concerns the key then [starts another](Host::wake_driver).
+//! While an instance only waits for calls, its driver ends. The next event that needs a driver [starts another](Host::wake_driver).
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -322,7 +322,7 @@ impl Driver {
         }
     }
 
-    /// Encodes a state for its move, and reports a part that this changes.
+    /// Encodes a state for its handoff, and reports a loss if the encoding changes a part of it.
     fn encode_state(&self, state: Payload) -> Result<Bytes, String> {
         let best =
             (self.host.behavior.memory.encode)(state).map_err(|error| format!("it cannot be encoded: {error}"))?;
@@ -386,7 +386,8 @@ impl Driver {
         self.host.discard(&self.key, superseded, SUPERSEDED);
     }
 
-    /// Reports the failure and the loss of a stopped instance. If it moves, this returns its encoded state, which it may lack.
+    /// Reports the failure of a stopped instance, and the loss of its state. Returns `Some` if the actor moves, with
+    /// the encoded state unless that is lost.
     async fn report_end(
         &self,
         instance: &Instance,

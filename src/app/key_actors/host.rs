@@ -89,7 +89,7 @@ pub(super) struct Entry {
 pub(super) struct Running {
     pub(super) instance: Instance,
     pub(super) fence: u64,
-    /// If it has started blank, the state with which it counts as unchanged.
+    /// For a blank instance, its encoded initial state. The instance counts as unchanged while its state equals this.
     pub(super) blank: Option<Box<Bytes>>,
     /// Whether it is stopping for a move, so that calls have to follow it.
     pub(super) is_moving: bool,
@@ -158,7 +158,7 @@ impl Host {
         silences
     }
 
-    /// Returns what shows that a host still runs. It may be too busy for the usual dials.
+    /// Returns a sign of life from a host that counts as dead. It dials with a longer timeout, because the host may be too busy to answer.
     fn listen_for(&self, host: &Participant) -> Option<SignOfLife> {
         let net = &self.home.shared.peers.net;
         let address = self.group().view.member(&host.node).filter(|it| it.state == MemberState::Dead)?.address;

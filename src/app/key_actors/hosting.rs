@@ -9,7 +9,7 @@ impl Client {
     /// Takes this node out of hosting, or back. Its actors then move with their state, and it can still call actors. Call this from a
     /// health check, as often as you like.
     ///
-    /// The node keeps hosting a type if all others with that type are out too.
+    /// The node keeps hosting a type if all other nodes with that type have turned hosting off too.
     pub fn set_hosting(&self, is_hosting: bool) {
         if self.shared().context.services.is_hosting.swap(is_hosting, Relaxed) == is_hosting {
             return;

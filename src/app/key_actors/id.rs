@@ -22,7 +22,7 @@ use crate::{
     note = "add `#[derive(serde::Serialize)]` to it"
 )]
 pub trait IdType: Serialize {
-    /// Returns a hash of its variant, if it is an enum. A serializer does not see that of an untagged one.
+    /// Returns a hash of the id's variant, if the id is an enum. A serializer does not see the variant of an untagged enum.
     #[doc(hidden)]
     fn variant_hash(&self) -> Option<u32> {
         None
@@ -53,7 +53,7 @@ pub(crate) fn key_of(
     checked_key(&client.shared().context.services.id_variants, actor, id)
 }
 
-/// Like [`key_of`], but compares the id with the others that this process has had without a node.
+/// Like [`key_of`], for a caller without a node. It looks for colliding ids in one table for the whole process.
 pub(crate) fn key_without_node<Id: IdType + ?Sized>(id: &Id) -> Result<(Key, Option<IdShape>), String> {
     static VARIANTS: [AtomicU64; 4_096] = [const { AtomicU64::new(0) }; _];
     // A process may have several versions of an actor type, with different types of ids.
@@ -77,7 +77,7 @@ fn checked_key(
     Ok((key, shape))
 }
 
-/// Fails if `slots` have lately had the same JSON from another variant.
+/// Fails if another variant has recently produced the same JSON. `slots` is a lossy hash table of the recent ids.
 fn check_variant(slots: &[AtomicU64], scope: &str, json: &str, variant: u32) -> Result<(), String> {
     let hash = FixedState::default().hash_one((scope, json));
     let slot = &slots[hash as usize % slots.len()];

@@ -11,7 +11,7 @@ use crate::runtime::context::REPORT_SLICE_ACTORS;
 
 /// The shortest pause between two sweeps.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// An instance may outlive its timeout by this part of it, so that one sweep finds many.
+/// An instance may outlive its idle timeout by the timeout divided by this, so that one sweep finds many instances.
 const LATENESS_PARTS: u32 = 32;
 
 impl Host {

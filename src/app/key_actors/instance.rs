@@ -107,7 +107,7 @@ impl Instance {
 
     /// Answers the calls that were left when it ended, unless they can wait for the next instance.
     pub(super) fn turn_away(&self, calls: &Calls) {
-        // A ractor actor may end without taking any, and then their callers have to back off.
+        // A ractor actor may end without taking any call, and then the callers have to back off.
         if let Self::Ractor(instance) = self {
             for call in calls.take_all() {
                 instance.turn_away(call.answer);

@@ -125,7 +125,7 @@ impl Answer {
         responder.reply(failure_line(error));
     }
 
-    /// Sends a `line` after which the caller repeats the call, so this attempt does not count.
+    /// Sends an encoded outcome, `line`, that makes the caller retry. This attempt is left out of the statistics.
     pub(crate) fn repeat(self, line: Bytes) {
         let Some(OpenCall { responder, metered, .. }) = self.take() else { return };
         metered.skip();

@@ -1,12 +1,13 @@
 //! The queue of one key's calls, and the right to work on it.
 //!
-//! A mailbox outlives the instances of its key, so calls wait in it for one to start. While it is open, the call that finds no
-//! worker gets a [`Shift`] and starts one. That ends when the queue is empty, so an idle actor has no task.
+//! A mailbox outlives the instances of its key, so calls wait in it for an instance to start. A *worker* is the task that takes the calls,
+//! and a [`Shift`] is its exclusive token for that. While the mailbox is open, a call that finds no worker gets a shift and starts one.
+//! The shift ends when the queue is empty, so an idle actor has no task.
 //!
 //! Invariants, which `tests/interleavings` checks:
 //! - An open mailbox with calls has exactly one shift that can take them.
 //! - A call leaves the queue once: a worker takes it, or it is cancelled, withdrawn or redirected.
-//! - A shift takes no call after its mailbox was closed, not even when that is open again.
+//! - A shift takes no call after its mailbox was closed, even if the mailbox has been opened again.
 
 use std::{
     sync::{Mutex, MutexGuard},
@@ -33,7 +34,7 @@ enum Phase {
     Working,
 }
 
-/// The right and the duty to take the calls of a mailbox, until it has none.
+/// A worker's exclusive token. Its holder has to take the calls of the mailbox until none is left.
 #[must_use = "the calls wait until a worker has this"]
 pub(crate) struct Shift {
     opening: u32,

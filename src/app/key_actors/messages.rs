@@ -22,7 +22,7 @@ pub(super) const TOO_MANY_INSTANCES: &str = "this node runs too many actors of t
 /// The most keys in the reply to [`ListKeys`].
 pub(crate) const KEYS_LISTED: usize = 1_000;
 
-/// A message under the actor type's own name.
+/// A request to an actor's host. Its message type has the name of the actor type.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Order<R = Payload> {
     /// A request for the instance.
@@ -33,7 +33,7 @@ pub(crate) enum Order<R = Payload> {
     Read(Terms, R),
 }
 
-/// What a caller sends beside its request. A host would take a further field for a part of the request that it drops.
+/// What a caller sends beside its request. Do not add a field: a host would mistake it for a field of the request that its type drops.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Terms {
     pub(crate) id: CallId,

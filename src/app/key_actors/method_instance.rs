@@ -71,7 +71,7 @@ impl MethodInstance {
             if !self.calls.continues(now(), &shift) {
                 break;
             }
-            // A handler may never wait, and the reply has to leave.
+            // A handler may never yield, so the worker does, to let the reply be sent.
             yield_briefly().await;
         }
         self.failure.get().map(|_| &self.context.key)

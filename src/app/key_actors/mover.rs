@@ -41,7 +41,7 @@ impl Host {
         self.hurry(&key, self.entries().get_mut(&key)?)
     }
 
-    /// Gives every entry a driver when this node departs. The node waits for those, and each reports its own loss.
+    /// Starts a driver for every entry when this node departs. The node waits for the drivers, and each reports the loss of its own state.
     pub(super) async fn wake_all_on_departure(self: Arc<Self>) {
         self.home.shared.context.services.departing.cancelled().await;
         let keys: Vec<Key> = self.entries().keys().cloned().collect();

@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct Protocol {
     /// Orders have the name and the version of their actor type.
     pub(crate) orders: MessageType<Outcome>,
-    /// The orders of a durable type all have version 1, so that calls reach any host during a deployment.
+    /// The [`Order`]s of a durable type all have version 1, so that calls reach any host during a deployment.
     pub(crate) is_durable: bool,
     encode_order: EncodeOrder,
     plain_request: PlainRequest,

@@ -14,7 +14,7 @@ pub(super) struct QueuedCall {
     pub(super) span: Span,
 }
 
-/// The calls are boxed, because the queue allocates room for eleven.
+/// The calls are boxed, because each node of the queue's `BTreeMap` allocates room for eleven.
 pub(super) type Calls = Arc<Mailbox<Box<QueuedCall>>>;
 
 /// Returns the time for a [`Mailbox`].

@@ -35,7 +35,7 @@ use crate::{
     runtime::Shared,
 };
 
-/// How long a stopping instance with deferred replies must be at rest.
+/// How long a stopping instance with deferred replies must handle no message to count as drained.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct RactorInstance {
@@ -191,8 +191,8 @@ impl RactorInstance {
         poll_fn(|cx| lock(&self.ending).poll_state(cx)).await
     }
 
-    /// Waits until a closed instance has handled its mailbox, and for up to `limit` what it sends itself in doing so. Replies that it
-    /// has deferred are not awaited.
+    /// Drains a closed instance: waits until it has handled its mailbox, and then for up to `limit` until it has handled the messages that
+    /// it sends itself. Replies that it has deferred are not awaited.
     async fn come_to_rest(&self, limit: Duration) {
         let mut first_pass = None;
         loop {
@@ -255,7 +255,7 @@ impl Drop for RactorInstance {
 }
 
 impl Delivery {
-    /// Completes when the request's handler has returned, and with false if the instance is closed first.
+    /// Completes with true when the request's handler has returned, or with false if the instance is closed first.
     fn handled(&self) -> impl Future<Output = bool> + use<> {
         let mut progress = self.progress.clone();
         let before = self.started_before;

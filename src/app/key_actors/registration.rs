@@ -94,7 +94,7 @@ impl Host {
         let call = Box::new(QueuedCall { id: terms.id, request, answer, span });
         let pushed = self.with_entry(key, |entry| {
             if self.turns_calls_away(entry) {
-                // A new entry has to be removed again.
+                // `with_entry` may have created the entry, and only a driver removes it again.
                 self.wake_driver(key, entry);
                 return Err(call);
             }

@@ -1,7 +1,7 @@
 //! Routes requests to the actor of a key.
 //!
 //! A call is a series of [steps](Step). An ordinary one ends with the reply to its first attempt, and has only a short timer until then.
-//! The deadline, the withdrawal and the search for cycles are built by [`Route::follow`], for a call that gets that far.
+//! Only a call that takes longer or is retried reaches [`Route::follow`], and pays for a deadline, withdrawal and deadlock detection.
 
 use std::{
     pin::pin,
@@ -77,7 +77,7 @@ struct Progress {
     /// The last result of each node.
     attempts: Vec<Attempt>,
     may_have_acted: bool,
-    /// The same, before the running attempt.
+    /// The value of `may_have_acted` before the running attempt.
     acted_before: bool,
     permit: Option<CallPermit>,
 }
@@ -289,7 +289,8 @@ impl<'a> Route<'a> {
         Ok(Step::Pause)
     }
 
-    /// Returns why this node must not start an actor in memory: its cluster may be running that. A store fences a durable one.
+    /// Returns why this node must not start a key actor: it has not reached its cluster, which may be running that actor.
+    /// A durable actor may start, because its store rejects conflicting saves.
     fn why_alone(&self, group: &Group) -> Option<String> {
         let is_only_host = group.participants.len() == 1 && !self.protocol.is_durable;
         is_only_host.then(|| self.client.shared().lifecycle.why_alone(&group.view))?
@@ -309,7 +310,7 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Waits for the outcome of an attempt, and sends its order if it has no `replies` yet.
+    /// Waits for the outcome of an attempt. It first sends the request if `replies` is `None`.
     ///
     /// # Errors
     /// The call is part of a cycle. It has been withdrawn. One that had started keeps waiting, because another call of

@@ -6,7 +6,7 @@ pub(super) enum Stop {
     Ended,
     Idle,
     Move,
-    /// It was started only to show its empty state.
+    /// It was started only to get the encoding of its initial state, with which a blank instance is compared later.
     Probe,
 }
 

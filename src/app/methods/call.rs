@@ -72,8 +72,8 @@ where
         self
     }
 
-    /// Lets the handler of a durable actor change this one, as to stream words into a room. The change stays if the handler's own call
-    /// is undone, and is made again if that is repeated. A call with an idempotency key needs no such mark.
+    /// Lets the handler of a durable actor change the called actor, for example to stream words into a chat room. The change stays if the
+    /// handler's own call is undone, and is made again if the handler runs again. A call with an idempotency key does not need this.
     ///
     /// # Panics
     /// The call has been polled.

@@ -1,4 +1,4 @@
-//! What the attributes ask the compiler about a type. They see how it is spelled, but not what it is.
+//! Compile-time checks of types, for the code that the attribute macros generate. A macro sees how a type is spelled, but not what it is.
 
 use std::{error::Error, marker::PhantomData};
 

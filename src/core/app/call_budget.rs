@@ -1,7 +1,7 @@
 //! Limits the calls that wait for actors (pure).
 //!
-//! One actor may use up the limit. Calls beyond it go into a reserve, of which no actor and no type gets much. So the overload of one
-//! locks out no other.
+//! A single actor may use up the whole limit. Calls beyond the limit go into a reserve, of which each actor and each type may use only a
+//! small part. So one overloaded actor does not lock out the others.
 
 use std::{
     collections::BTreeMap,

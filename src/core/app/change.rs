@@ -205,7 +205,8 @@ impl Change {
         }
     }
 
-    /// Lists the queues of which [`Change::decide_timers`] has to know whether they have a row. One that is being handled does not count.
+    /// Lists the queues of the conditional timers. The caller checks which of them have a row, for [`Change::decide_timers`].
+    /// A timer that this change consumes is not pending, so its queue is left out.
     pub(crate) fn undecided_timers(&self) -> impl Iterator<Item = &QueueId> {
         let queues = self.conditional_timers.values().map(|timer| &timer.queue);
         queues.filter(|queue| !self.consumed.contains_key(&queue.name))
@@ -248,7 +249,8 @@ impl Change {
         self.outcomes.extend(later.outcomes);
     }
 
-    /// Returns whether it outdates an earlier read of `rows`. A conditional timer does not, because it changes no row that exists.
+    /// Returns whether this change makes an earlier read of `rows` stale. A conditional timer does not, because it
+    /// changes no existing row.
     pub(crate) fn outdates(&self, rows: &RowSet) -> bool {
         match rows {
             RowSet::Outcome(key) => self.outcomes.contains_key(key),

@@ -244,7 +244,7 @@ impl Skips {
 
 #[cfg(test)]
 impl Coherence {
-    /// Makes states equal that differ only for comparisons in progress.
+    /// Resets the epoch, so that a model treats states as equal that differ only in it.
     pub(super) fn forget_epoch(&mut self) {
         self.epoch = 0;
     }

@@ -81,7 +81,7 @@ pub(crate) struct Deliveries {
     /// For each pool, the lanes of actors that can start a queue, by their tickets.
     ready: [BTreeMap<u64, (Key, Lane)>; 4],
     running: [usize; 4],
-    /// Whether handlers need permits. An actor runs one at a time, so only one of its deliveries may then ask for a permit.
+    /// Whether handlers need permits. An actor runs one handler at a time, so only one of its deliveries may then ask for a permit.
     has_permits: bool,
     room: Room,
 }

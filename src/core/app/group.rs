@@ -48,7 +48,7 @@ pub(crate) struct Group {
     pub(crate) ownership: u64,
     /// Empty unless the service is a durable actor type.
     pub(crate) stores: Stores,
-    /// The members that are out of hosting. It is empty if that would leave no host.
+    /// The participants that do not host; see [`Group::excuse`].
     excused: Vec<NodeName>,
     version: u16,
 }

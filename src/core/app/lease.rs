@@ -1,7 +1,11 @@
 //! Decides whether a member of a cache may serve its values, and confirm an invalidation (pure).
 //!
-//! An invalidation skips members that are dead or absent. So a member [compares numbers](Coherence) with each peer that appears, and
-//! after each interruption of its own.
+//! An invalidation skips members that are dead or absent. A member is *absent* when it has
+//! [stepped aside](crate::core::membership::Stalls) because it keeps stalling, and the others leave it out of the group.
+//!
+//! To find out what it has missed, a member *compares numbers* with a peer: each tells the other the sequence number of its latest
+//! invalidation that skipped the other (see [`Coherence`]). It does so with each peer that appears, and after each *gap*, which is a pause
+//! of its own process that is long enough for its peers to declare it dead.
 //!
 //! ```text
 //!                 a gap in its running
@@ -10,9 +14,9 @@
 //!                 has compared numbers
 //! ```
 //!
-//! **An interrupted member distrusts its own view.** Those that seem dead may only have gone unheard, and those that seem absent may
-//! have come back. It is *in doubt* until another member has confirmed those deaths, and each absent one its absence.
-//! If those that could have invalidated without it [are gone](witnesses), it drops its values.
+//! **An interrupted member distrusts its own view.** Peers that seem dead may only have gone unheard, and peers that seem absent may have
+//! come back. It is *in doubt* until another member has confirmed those deaths, and each absent peer has confirmed its own absence.
+//! If the peers that could have invalidated without it [are gone](witnesses), it drops its values.
 
 mod gaps;
 mod registration;
@@ -32,7 +36,7 @@ use crate::{config::Profile, core::membership::MemberState};
 /// How long reads wait for a lease, in idle timeouts. That covers the detection of a peer's death.
 const WAIT_TIMEOUTS: u32 = 2;
 
-/// A member that has run for this long without a gap has heard all that it can.
+/// How long a member stays in doubt at most. After running for this long without a gap, it has heard from every peer that it can reach.
 const DOUBT_MAX: Duration = Duration::from_secs(10);
 
 /// What a read does about the local values.
@@ -72,12 +76,12 @@ pub(crate) struct Standing {
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 enum Phase {
-    /// It has run all the time. It keeps serving beside a new peer that is `silent`, as it did while that was dead. Otherwise one slow
-    /// peer would make all others load their values again.
+    /// The member has had no gap. `silent` are the new peers that have not replied to a comparison. It keeps serving beside them, as it
+    /// did while they counted as dead. Otherwise one slow peer would make all others load their values again.
     Steady { silent: BTreeSet<Participant> },
-    /// The others may have gone on without it. `unmet` are those from before, about which its view may be wrong.
+    /// The others may have invalidated without this member. `unmet` are its peers from before the gap whose state is not confirmed yet.
     Interrupted { since: Duration, unmet: BTreeSet<Participant> },
-    /// It reads as an observer does. `unmet` are all that may be leaving it out.
+    /// The member has stepped aside, and reads as an observer does. `unmet` are all peers that may be leaving it out.
     Absent { unmet: BTreeSet<Participant> },
 }
 
@@ -95,7 +99,7 @@ impl Standing {
         }
     }
 
-    /// Takes in the group and the clock. With etcd, this member's record is certain to exist until `registered_until`.
+    /// Renews the lease from the current group and time. With etcd, this member's record is certain to exist until `registered_until`.
     pub(crate) fn renew(&mut self, now: Duration, group: &Group, registered_until: Option<Duration>) -> Renewal {
         let has_etcd = registered_until.is_some();
         let was_long_away = now >= self.gaps.last_run() + self.idle_timeout;
@@ -111,7 +115,7 @@ impl Standing {
             self.phase = Phase::Absent { unmet: self.take_unmet() };
         } else if has_had_gap || has_registered_again || has_returned {
             let mut unmet = self.take_unmet();
-            // Meanwhile, a dead member can have come back and found this one dead.
+            // During a long gap, a dead member can have come back and found this one dead.
             unmet.extend(self.coherence.known().filter(|_| was_long_away).cloned());
             self.phase = Phase::Interrupted { since: now, unmet };
             self.coherence.paused();
@@ -141,12 +145,12 @@ impl Standing {
         match &self.phase {
             Phase::Steady { .. } => false,
             Phase::Interrupted { unmet, .. } => !unmet.is_subset(self.coherence.peers()),
-            // It sees nobody in its place.
+            // Its own view does not leave it out, because it sees no member that can replace it.
             Phase::Absent { .. } => group.absent_self().is_none(),
         }
     }
 
-    /// Returns whether this member announces its absence from `group`. It stays while it has invalidations that the others lack.
+    /// Returns whether this member announces its absence from `group`. It does not while it has invalidations that the others lack.
     pub(crate) fn is_absent(&self, group: &Group) -> bool {
         group.view.is_aside() && !self.coherence.has_unshared()
     }
@@ -188,13 +192,13 @@ impl Standing {
         }
     }
 
-    /// Stops waiting for witnesses. Returns whether one is missing that may have invalidated, which a joining member has not.
+    /// Stops waiting for [`Witnesses`]. Returns whether a missing one may have invalidated. A member that is still joining cannot have.
     fn dismiss_witnesses(&mut self, group: &Group) -> bool {
         let is_joining = |peer: &Participant| self.others.contains(peer) && group.is(&peer.node, MemberState::Joining);
         !std::mem::take(&mut self.witnesses).missing().all(is_joining)
     }
 
-    /// Returns those that were unmet so far, and all that it has seen last.
+    /// Returns the peers that are still `unmet`, together with all other members of the group as last seen.
     fn take_unmet(&mut self) -> BTreeSet<Participant> {
         let mut all = self.others.clone();
         if let Phase::Interrupted { unmet, .. } | Phase::Absent { unmet } = &mut self.phase {

@@ -19,7 +19,7 @@
 //! | `idle` | which durable actors stay in memory |
 //! | `coherence`, `key_log` | which invalidations of a cache a member has missed |
 //! | `lease` | whether a member may serve its values |
-//! | `copy_role` | which of them it evicts first |
+//! | `copy_role` | which of its values a member evicts first |
 //! | `peeks`, `push` | when a leader asks its neighbours for a value, and when a replica may store one that it is sent |
 //! | `reload` | when a stale value is served |
 //! | `statistics`, `backlog`, `report` | what a node counts, which messages are late, and what operators are told |

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use super::group::{Group, Participant};
 
-/// After it has emptied its cache, a leader gives up after as many searches in vain as it had values, but no sooner than this.
+/// After it has emptied its cache, a leader stops asking after as many misses in a row at its neighbours as it had values.
+/// This is the minimum of that number.
 const SEARCHES_MIN: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -16,7 +17,7 @@ pub(crate) struct Peeks {
     ownership: Option<u64>,
     /// The members whose handoff may be incomplete, including this one.
     unreported: BTreeSet<Participant>,
-    /// Changes when requests for reports in progress become worthless.
+    /// Increases whenever `unreported` is reset, so that the replies to earlier requests are ignored.
     epoch: u64,
     /// How many searches in a row may fail, and how many have.
     searches_max: usize,
@@ -41,7 +42,7 @@ impl Peeks {
         }
     }
 
-    /// Records that this member meets a peer again. That may have led its keys, although this one has seen no change.
+    /// Records that this member meets a peer again. The peer may have led this member's keys, although this member has seen no change.
     pub(crate) fn forget_reports(&mut self) {
         self.ownership = None;
     }

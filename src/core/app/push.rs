@@ -7,8 +7,9 @@
 //!     | ------- value, that stamp -----> |   stores it, if the stamp is still current
 //! ```
 //!
-//! A value may only be stored if no invalidation has reached the node since its load began. A stamp from before the load proves that,
-//! because it counts all invalidations. It also tells the replica's clock, which bounds the time that the push has taken.
+//! A value may only be stored if no invalidation has reached the node since its load began. A [`Stamp`] is a snapshot of the replica's
+//! count of invalidations, so one from before the load proves this if the count is unchanged. A stamp also has the replica's uptime, which
+//! bounds the time that the push has spent in transit.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,16 +17,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::key::NodeName;
 
-/// The clocks of two nodes differ in speed by less than the inverse of this.
+/// The clocks of two nodes drift apart by less than one part in this many.
 const DRIFT_DIVISOR: u32 = 1_000;
-/// A stamp replaces an equal one only if it tells the clock better by this much.
+/// A stamp with the same count replaces the known one only if it improves the estimate of the peer's uptime by more than this.
 const CLOCK_STEP: Duration = Duration::from_millis(1);
 
 /// The state of a cache on one node at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     pub(crate) incarnation: u64,
-    /// Counts each round of an invalidation, each replay and each emptying.
+    /// Counts each round of an invalidation, each replay of missed invalidations, and each removal of all values.
     pub(crate) invalidations: u64,
     pub(crate) uptime_us: u64,
 }

@@ -129,7 +129,7 @@ pub(crate) struct SecondCluster {
     pub(crate) node: String,
     /// Whether the reporting node has declared that.
     pub(crate) is_intended: bool,
-    /// Whether it keeps the reporting node from hosting. None of its hosts is named then.
+    /// Whether it keeps the reporting node from hosting. The report then names no host of that cluster.
     pub(crate) is_senior: bool,
 }
 

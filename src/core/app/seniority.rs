@@ -1,7 +1,10 @@
 //! Decides which of several clusters on one store hosts a type (pure): the one that the store has known for longest, while it runs.
 //!
-//! The type's row lists its clusters, and names the one that hosts. Every node keeps reading it. Another row has the order in which the
-//! clusters of all types have arrived. It gives a cluster its place, because a new type reaches staging before production.
+//! A cluster is *senior* to those that the store has known for less time, which are its *juniors*. The store has two kinds of rows:
+//!
+//! - The *type's row* lists the clusters that have the type, by seniority, and names the one that hosts. Every node polls it.
+//! - The *row of all types* lists the clusters in the order of their first use of the store. This order decides where a cluster is
+//!   inserted into a type's row, because a new type reaches a staging cluster before production.
 //!
 //! ```text
 //!   a junior cluster is named, or this one --> Hosting, at once
@@ -9,21 +12,21 @@
 //!                                  '-- two of a senior --> Excluded, until the row names this cluster
 //! ```
 //!
-//! Hosts answer each change of the row with a heartbeat. A watcher that finds one writes the row again, which restarts the wait of all
-//! others, because only one of them gets each heartbeat.
+//! The heartbeat is a single record, which a node reads by swapping it for its own. Hosts answer each change of the type's row with a
+//! heartbeat. Only one undecided node gets to see that heartbeat, so it writes the row again, which restarts the wait of all the others.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// Over two heartbeat intervals.
+/// A cluster takes over after this long without a senior's heartbeat. It is more than two heartbeat intervals.
 const SILENCE: Duration = Duration::from_secs(5);
-/// Two heartbeats within this time show a running cluster. One may be left over.
+/// Two heartbeats within this time show a running cluster. A single one may be left over from a cluster that has stopped.
 const SIGHTING_TTL: Duration = Duration::from_secs(15);
-/// A program that generates its key adds a cluster at each start.
+/// Bounds a row, because a program that generates its cluster key adds a cluster at each start.
 const CLUSTERS_MAX: usize = 32;
 
-/// A part of a stored type in CBOR.
+/// Identifies a cluster. It is stored in CBOR, as a part of [`KnownClusters`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterId {
     pub(crate) name: Option<String>,
@@ -31,7 +34,7 @@ pub(crate) struct ClusterId {
     pub(crate) keys: Option<BTreeSet<u64>>,
 }
 
-/// The row. A stored type in CBOR.
+/// The content of a type's row, or of the row of all types. It is stored in CBOR.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownClusters {
     /// The most senior one is first.
@@ -56,12 +59,13 @@ pub(crate) struct Seniority {
     tenancy: Tenancy,
     /// Whether it hosts beside any other cluster.
     is_shared: bool,
-    /// How the row had this cluster when it last agreed with this node. After that, the nodes that start later keep the keys current.
+    /// This cluster's id when the type's row last matched it. If the row changes later, this node leaves it alone, so that the nodes that
+    /// start later keep the keys current.
     entered_as: Option<ClusterId>,
     /// The cluster whose heartbeat this node has found, until the row shows that.
     sighted: Option<ClusterId>,
     senior_seen_at: Option<Duration>,
-    /// Since when the row has had which version, once this node has asked for heartbeats.
+    /// The version of the row, and since when it has had that version. Set once this node has written the row to ask for heartbeats.
     watch: Option<(u64, Duration)>,
     version_read: u64,
     owes_heartbeat: bool,
@@ -69,7 +73,7 @@ pub(crate) struct Seniority {
     order: KnownClusters,
     /// The clusters that precede this one in the type's row.
     seniors: Vec<ClusterId>,
-    /// How the row of all types has had this cluster.
+    /// The id with which this cluster was found in the row of all types.
     enrolled_as: Option<ClusterId>,
 }
 
@@ -121,7 +125,7 @@ impl Seniority {
         self.tenancy() == Tenancy::Undecided || self.owes_heartbeat
     }
 
-    /// Takes in the cluster whose heartbeat this node has replaced.
+    /// Records a swap of the heartbeat. `found` is the cluster whose heartbeat this node has replaced.
     pub(crate) fn swapped(&mut self, own: &ClusterId, found: Option<ClusterId>) {
         self.owes_heartbeat = false;
         if let Some(found) = found.filter(|found| !found.is_same(own)) {
@@ -129,7 +133,7 @@ impl Seniority {
         }
     }
 
-    /// Silence counts only while this node could have found a heartbeat.
+    /// Restarts the wait for a senior's heartbeat, because silence counts only while this node could have found one.
     pub(crate) fn swap_failed(&mut self) {
         self.watch = None;
     }
@@ -141,7 +145,7 @@ impl Seniority {
         }
     }
 
-    /// Takes in the row, and returns what to write in its place. After that write, call [`Seniority::written`], and read it again.
+    /// Processes the type's row, and returns its new content if it has to be written. Then call [`Seniority::written`], and read it again.
     pub(crate) fn read(
         &mut self,
         now: Duration,
@@ -191,7 +195,7 @@ impl Seniority {
         (must_write || known != before).then_some(known)
     }
 
-    /// Returns whether the row of all types has had this cluster. Until then, each turn reads that first.
+    /// Returns whether this cluster was found in the row of all types. Until then, each check reads that row first.
     pub(crate) fn is_enrolled(&self, own: &ClusterId) -> bool {
         self.enrolled_as.as_ref() == Some(own)
     }
@@ -200,7 +204,8 @@ impl Seniority {
         self.order = order;
     }
 
-    /// Returns what to write in place of the row of all types. Its seniors come first, because release 0.7.0 does not add itself.
+    /// Returns the new content of the row of all types, if it has to be written. This cluster's seniors are added before it, because a
+    /// cluster of release 0.7.0 does not add itself.
     pub(crate) fn enroll(&mut self, own: &ClusterId) -> Option<KnownClusters> {
         let mut order = self.order.clone();
         if let Some(place) = order.place_of(own) {

@@ -1,7 +1,7 @@
 //! Tracks the hosts of an actor type that have fallen silent (pure). Such a host may only be paused, and return with its state.
 //!
-//! A host may hold its former keys for as long as any host stalls or hands over. One that has stepped aside may have handed them to
-//! any host that is silent here.
+//! A host may still hold its former keys for as long as any host stalls or hands over. A host that has stepped aside may have handed its
+//! keys to any host that this node finds silent.
 //!
 //! A new node has never seen the placement from before it joined. It derives that by leaving out the recent joiners, because a busy host
 //! may fall silent before it has moved any actor to them.
@@ -53,7 +53,7 @@ struct Silence {
     awaited_until: Duration,
     /// The placements by which it may hold a key.
     placements: Vec<Placement>,
-    /// Whether mere packets have earned it a second grace period since its last answer.
+    /// Whether its grace period has been extended because packets arrived from it. That happens only once after each real answer.
     is_prolonged: bool,
     is_reported: bool,
 }

@@ -25,7 +25,7 @@ use crate::{
     key::Key,
 };
 
-/// A stall lasts for three of these, and each is too short to be a gap.
+/// The length of a round. A stall lasts for three rounds, and a single round is too short to count as a gap in a lease.
 const ROUND: Duration = Duration::from_millis(350);
 
 #[derive(Debug, Clone, Copy)]
@@ -85,7 +85,7 @@ struct World<S> {
     nodes: Vec<Node<S>>,
     now: Duration,
     left: Budget,
-    /// Those whom two others have agreed to be dead. That is a partition, for all that anyone can tell.
+    /// The members that two others have agreed are dead. Nobody can tell that from a partition.
     outvoted: BTreeSet<usize>,
     /// Those that have confirmed the invalidation, once it has returned.
     confirmed: BTreeSet<usize>,
@@ -243,7 +243,7 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// Lets a member act on its view, until that has its own announcements.
+    /// Lets a member act on its view, and repeats that until its own announcements no longer change.
     fn run(&mut self, me: usize) -> Result<(), &'static str> {
         loop {
             let node = &mut self.nodes[me];

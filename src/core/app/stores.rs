@@ -1,8 +1,8 @@
 //! Decides which nodes may host a durable actor type, from what they report about their stores (pure).
 //!
-//! A node with another store would start every actor empty, so only one store is used at a time. The hosts that have been running keep
-//! it, however many nodes with another one join. Those keep voting for it after the hosts have gone, so it ends only with a stop of all
-//! nodes, or with nodes that are told to replace it.
+//! A node with another store would start every actor empty, so only one store is used at a time. The nodes choose it by a weighted vote.
+//! The running hosts keep their store, however many nodes join with another one. The rejected nodes keep voting for the hosts' store even
+//! after the hosts have gone. So the choice changes only if all nodes stop, or if nodes are told to replace that store.
 
 use std::{
     cmp::Reverse,
@@ -21,14 +21,14 @@ const PASSES_TO_RECOVER: u8 = 3;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Stores(BTreeMap<NodeName, StoreReport>);
 
-/// How much a vote for a store counts, the most first. Any number of votes loses against one that counts more.
+/// The weight of a vote for a store, the highest first. One vote beats any number of votes with a lower weight.
 #[derive(Debug, Clone, Copy)]
 enum Weight {
     Host,
-    /// It has seen the hosts use this store.
+    /// The voter has seen the hosts use this store.
     Witness,
     Newcomer,
-    /// It has been rejected for a store that it may replace.
+    /// The voter was rejected in favour of a store that it may now replace with its own.
     Successor,
 }
 
@@ -67,12 +67,14 @@ impl Stores {
         preferred_to(own, self.others(node).chain([own]).filter_map(vote))
     }
 
-    /// Returns the next report of `node`, which knows its cluster. `is_over` tells the stores that it may replace now.
+    /// Returns the next report of `node`, which knows its cluster. `is_over` says whether the node may now replace the
+    /// store with an identity.
     pub(crate) fn compare(&self, node: &NodeName, own: StoreReport, is_over: impl Fn(u64) -> bool) -> StoreReport {
         let own = StoreReport { expected: own.expected.filter(|identity| !is_over(*identity)), ..own };
         let votes = self.others(node).filter_map(vote).filter(|(identity, _)| !is_over(*identity));
         let votes = votes.chain(vote(&own));
-        // Its store may turn out to be another one when the hosts have gone.
+        // The node's store has not answered yet. It remembers the hosts' store, because its own may turn out to differ
+        // after they have gone.
         if own.identity.is_none() && own.has_messages.is_none() {
             let expected = choose(votes.filter(|(_, weight)| matches!(weight, Weight::Host | Weight::Witness)));
             return StoreReport { expected, ..own };
@@ -118,7 +120,7 @@ fn vote(report: &StoreReport) -> Option<(u64, Weight)> {
     })
 }
 
-/// Returns the identity with the most votes of the highest weight, then of the next, and at last that with the lowest value.
+/// Returns the identity with the most votes of the highest weight. Votes of the lower weights break a tie, and then the lowest identity.
 fn choose(votes: impl Iterator<Item = (u64, Weight)>) -> Option<u64> {
     let mut counts = BTreeMap::<u64, [usize; 4]>::new();
     for (identity, weight) in votes {

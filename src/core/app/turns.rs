@@ -1,7 +1,8 @@
 //! Decides which of the calls that wait for an actor runs next (pure).
 //!
-//! The oldest does, until callers give up. That tells overload from a burst: the oldest call is then the next to be given up, and its
-//! reply would reach nobody. So the newest runs first, except that one which has outwaited those callers keeps its place.
+//! The queue is FIFO until a caller times out, which distinguishes overload from a burst. Under overload, the oldest call is the next to
+//! time out, and its reply would reach nobody. So the queue switches to LIFO (adaptive LIFO). A call that has already waited for longer
+//! than the callers that timed out must have a longer timeout, so it keeps its place.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +11,7 @@ use std::{
 
 /// For this long after a caller has given up, the actor counts as overloaded.
 const OVERLOAD_LASTS: Duration = Duration::from_secs(1);
-/// Callers with the same timeout give up within this part of it.
+/// The waits of callers with the same timeout differ by at most the timeout divided by this.
 const JITTER_PARTS: u32 = 8;
 
 /// Who waits for an actor.
@@ -29,7 +30,7 @@ pub(crate) struct Ticket {
 }
 
 pub(crate) struct Queue<T> {
-    /// The oldest item, if it has found the queue empty. Most queues have no other, and then allocate nothing.
+    /// The oldest item, if the queue was empty when it arrived. Most queues never have a second item, and so allocate nothing.
     first: Option<(Ticket, T)>,
     /// The others.
     waiting: BTreeMap<Ticket, (Waiter, T)>,
@@ -40,7 +41,7 @@ pub(crate) struct Queue<T> {
 #[derive(Clone, Copy)]
 struct Overload {
     until: Instant,
-    /// The longest that a caller has recently waited in vain, and until when that counts as recent.
+    /// The longest wait after which a caller has recently given up. It counts as recent until `timeout_until`.
     timeout: Duration,
     timeout_until: Instant,
 }

@@ -45,7 +45,7 @@ pub(crate) struct PolicyIndex {
     patterns: ArcSwap<Vec<Pattern>>,
     pub(crate) denied: ArcSwap<DenyList>,
     removals: HashMap<Key, Removal, KeyHasher>,
-    /// Spares each hit a lookup while there are none.
+    /// Lets a cache hit skip the lookup in `removals` while that map is empty.
     has_removals: AtomicBool,
     prefixes: BTreeMap<String, usize>,
     replicas: usize,

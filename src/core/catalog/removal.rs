@@ -11,7 +11,7 @@
 //!     '----------------------------------------------> Revoked ----------------> 403
 //! ```
 //!
-//! Only a success at the origin ends a record. An outage changes nothing.
+//! A record ends with a success at the origin, or once no node holds the key any more. An outage changes nothing.
 
 use std::{fmt, time::Duration};
 
@@ -38,7 +38,7 @@ pub(crate) enum Removal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OriginAnswer {
     Present,
-    /// It is one of the next two, and a survey has to tell which.
+    /// The key is `Deleted` or `Vanished`. A survey, which checks other keys of the origin, has to tell which.
     Missing,
     Deleted,
     Vanished,
@@ -80,7 +80,7 @@ impl Removal {
         }
     }
 
-    /// Returns whether it no longer counts as an outage, whoever refuses or keeps the key.
+    /// Returns whether the removal no longer counts as an outage. That can be true even if `policy` keeps serving the key.
     pub(crate) fn is_final(self, policy: RemovalPolicy, now_ms: u64) -> bool {
         match policy {
             RemovalPolicy::Keep => self.after_grace(RemovalPolicy::GRACE, now_ms).is_some(),

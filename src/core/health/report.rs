@@ -34,7 +34,7 @@ pub(crate) struct Report {
 #[derive(Debug)]
 pub(crate) enum Response {
     Report(Box<Report>),
-    /// Only other members can reach it. This is what gossip shows.
+    /// Only other members can reach the member, so the data comes from gossip.
     Unavailable {
         is_low_on_space: bool,
     },

@@ -7,8 +7,8 @@
 //! | *handing over*: it still holds actors, or invalidations that they lack | ask it as before, however long that takes |
 //! | *absent*: it holds nothing | leave it out |
 //!
-//! Each end of an absence is counted, and the count is part of the group's digest. So a member that agrees with the node about the group
-//! has seen its return, and no delayed gossip can make it skip the node afterwards.
+//! A node counts how often it has returned from an absence, and the count is part of the group's digest. So a member with the same digest
+//! has seen the node's return, and no delayed gossip can make it skip the node afterwards.
 
 use std::collections::BTreeSet;
 
@@ -97,7 +97,7 @@ impl Member {
         self.capabilities.has(Capability::ASIDE)
     }
 
-    /// Returns whether it has actors or caches, and has repeatedly stood still shortly before it was last heard of.
+    /// Returns whether it has actors or caches, and its process has stalled repeatedly shortly before it was last heard of.
     #[must_use]
     pub fn is_stalling(&self) -> bool {
         self.stalls() >= STALLING.into()

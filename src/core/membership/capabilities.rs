@@ -42,7 +42,8 @@ impl Capability<'static> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Capabilities {
     text: Arc<str>,
-    /// Each actor type and cache is one of them, and looks up others. So they are sorted when that first happens.
+    /// The capabilities as a sorted set, built at the first lookup. There is one for each actor type and cache, and
+    /// each of them looks up others.
     sorted: Arc<OnceLock<BTreeSet<Box<str>>>>,
 }
 

@@ -1,13 +1,13 @@
-//! Keeps gossip from piling up at a member that is late (pure).
+//! Limits the gossip to a member that is slow to reply, so that no backlog builds up there (pure).
 //!
-//! Such a member reads only so many messages in each turn, and makes up for its missed rounds all at once. Its heartbeats would then wait
-//! behind ever more old ones.
+//! Such a member reads only a limited number of messages each time it runs, and makes up for its missed rounds all at once. Without a
+//! limit, new heartbeats would wait behind a growing backlog of old ones.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-/// So many exchanges may be begun with a member without a reply. The failure detector needs two heartbeats in a row.
+/// The most exchanges that are begun with a member at full rate without a reply. The failure detector needs two heartbeats in a row.
 const UNANSWERED_MAX: u32 = 3;
-/// After that, one is begun in this many rounds.
+/// Beyond `UNANSWERED_MAX`, only one exchange is begun in this many rounds.
 const SLOW_ROUNDS: u32 = 8;
 /// An address that has not been chosen for this many rounds is forgotten.
 const FORGET_ROUNDS: u32 = 300;

@@ -1,6 +1,7 @@
 //! A clock that stands still while this node does (pure).
 //!
-//! A node that gets no turn hears nothing. So it measures the silence of others on this clock, and its own stalls count for little.
+//! A node that gets no CPU time receives nothing. So it measures the silence of others on this clock, where its own
+//! stalls count for little.
 
 use std::time::Duration;
 

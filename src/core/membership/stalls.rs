@@ -25,15 +25,15 @@ use crate::config::Profile;
 pub(super) const STALLING: u8 = 2;
 /// With this many, it steps aside. By then, equally busy members have announced their own first one.
 const STEPS_ASIDE: u8 = 3;
-/// Stalls form a series while they take at least one part in this many of the time,
+/// Stalls form a series while they take up at least 1 / `SHARE_PARTS` of the time.
 const SHARE_PARTS: u32 = 15;
-/// and are less than this many rounds apart: a minute in a data centre.
+/// The stalls of a series are less than this many rounds apart: a minute in a data centre.
 const SERIES_ROUNDS_MAX: u32 = 300;
 /// A node steps aside only within this many rounds after a stall. Later, the cause may have moved to another member.
 const DECISION_ROUNDS: u32 = 10;
 /// After this many rounds without a stall, a node believes that the others are as silent as they seem.
 const TRUST_ROUNDS: u32 = 50;
-/// The first quiet period. It doubles with each relapse.
+/// How many rounds without a stall a node needs before it comes back. The number doubles each time that the node steps aside again.
 const QUIET_ROUNDS: u32 = 150;
 const DOUBLINGS_MAX: u32 = 5;
 

@@ -10,7 +10,8 @@ use super::view::Member;
 pub(crate) struct StoreReport {
     pub(crate) identity: Option<u64>,
     pub(crate) rank: StoreRank,
-    /// The identity that it has been rejected for, or has seen in use before its own store answered. It keeps that in force after the hosts have gone.
+    /// The identity of the hosts' store, if the member's own was rejected or has not answered yet. The member keeps voting for this
+    /// identity after the hosts have gone.
     pub(crate) expected: Option<u64>,
     pub(crate) is_failing: bool,
     /// Whether it has the tables for messages. `None` until the store has answered.

@@ -168,7 +168,7 @@ impl Forecaster {
         }
     }
 
-    /// Names the members that are down. Their copies save no key, and they can take none.
+    /// Sets the members that are down. Their copies do not keep a key from being lost, and they can take no new copies.
     pub(crate) fn with_dead(mut self, dead: impl Iterator<Item = NodeName>) -> Self {
         self.dead = dead.filter(|name| !self.leaving.contains(name)).collect();
         let warning = |name: &NodeName| format!("{name} is down, so it gets its copies only if it returns");
@@ -176,7 +176,7 @@ impl Forecaster {
         self
     }
 
-    /// Takes in the members that have a copy of a key, dead or alive. They need not be its owners.
+    /// Records the members that have a copy of a key, dead or alive. They need not be its owners.
     pub(crate) fn add_holders(&mut self, mut holders: Vec<NodeName>) {
         holders.retain(|holder| !self.dead.contains(holder));
         if !holders.is_empty() && holders.iter().all(|holder| self.leaving.contains(holder)) {

@@ -10,8 +10,8 @@
 //! Requests do not wait for a key that has failed, or for an origin that is down. A quick error fails its request but is not
 //! recorded here, because the next request can ask again without a wait.
 //!
-//! A key that has failed while its origin responds is *isolated*. That lasts for as long as its own probes fail, so the next job does not
-//! wait for it again. Those probes say nothing about the origin.
+//! A key that has failed while its origin responds is *isolated*. It stays isolated for as long as its own probes fail, so the next CI job
+//! does not wait for it again. Those probes say nothing about the origin.
 //!
 //! Only this node's own requests count. A silence at another node is a reason to probe; see `request/suspicion.rs`.
 

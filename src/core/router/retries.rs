@@ -1,7 +1,7 @@
 //! Recognizes a client's retry of a request that it has abandoned during a check of the origin. Pure.
 //!
-//! A retry counts as having arrived with its first attempt, so it joins that attempt's check. Otherwise, with a lifetime below the
-//! client's timeout, each attempt would wait for a new check, and fail if the origin answers just after that timeout.
+//! A retry counts as having arrived with its first attempt, so it joins that attempt's check. Otherwise, if a check stays valid for less
+//! than the client's timeout, each attempt would wait for a new check, and fail if the origin answers just after that timeout.
 
 use std::time::Duration;
 

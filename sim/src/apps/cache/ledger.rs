@@ -43,7 +43,7 @@ pub(super) fn required_version(env: &Env, invalidations: &[Invalidation], began:
     if env.had(&[Network], began.saturating_sub(AFTERMATH)) {
         return 0;
     }
-    // A member that was skipped learns of it only from one that still runs, unless the cause was its own pause.
+    // A skipped member learns of an invalidation only from a member that still runs, unless it was skipped because of its own pause.
     let is_binding = |invalidation: &&Invalidation| {
         !env.had(&[Network, Etcd, PauseBeside(env.machine())], invalidation.began.saturating_sub(AFTERMATH))
             || !env.had(&[Machine(invalidation.machine)], invalidation.began.min(began.saturating_sub(AFTERMATH)))

@@ -10,7 +10,7 @@ pub(super) enum Room {
 }
 
 impl Room {
-    /// Returns the capacity of a cache with so many `keys`, if its room is scarce.
+    /// Returns a capacity that is too small for `keys` keys, or `None` unless this is [`Room::Scarce`].
     pub(super) fn scarce_bytes(self, env: &Env, keys: u64) -> Option<u64> {
         (self == Self::Scarce).then(|| env.random(keys * 60..keys * 240))
     }

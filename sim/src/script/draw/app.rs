@@ -123,7 +123,7 @@ pub fn draw_builtin_as(app: BuiltinApp, seed: u64, wanted: BuiltinShape) -> Scri
     script
 }
 
-/// Replaces all faults with the stalls of some of so many machines. They must cost neither state nor an invalidation.
+/// Replaces all faults with stalls, in a cluster of `machines` nodes. The stalls must lose no actor's state and no invalidation.
 fn only_stall(machines: usize, rng: &mut StdRng, script: &mut Script) {
     script.cluster.nodes = machines;
     script.cluster.later = 0;

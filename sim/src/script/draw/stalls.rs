@@ -29,7 +29,7 @@ pub(super) fn draw(rng: &mut StdRng, mut machines: Vec<Name>, end: Duration) -> 
             }
         }
         _ => {
-            // The first one is aside, and healthy again, when the others become slow.
+            // The first machine has stepped aside, and has stopped stalling, when the others become slow.
             let second = Duration::from_secs(1);
             faults.extend(pauses(&machines[0], FIRST..FIRST + 9 * second, second, 3 * second));
             for node in &machines[1..=rng.random_range(1..machines.len())] {

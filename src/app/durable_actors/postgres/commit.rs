@@ -84,7 +84,8 @@ macro_rules! commit_sql {
 )};
 }
 const COMMIT: Statement = Statement::write(commit_sql!());
-/// A call that keeps its state proposes no version for the summary. The stored one then advances, if it is current.
+/// A call that leaves its state unchanged passes NULL as `summary_version`. The stored `summary_version` then advances with the row's
+/// version, if the two were equal.
 const COMMIT_WITH_SUMMARY: Statement = Statement::write(commit_sql!(
     ", $25",
     ", summary",

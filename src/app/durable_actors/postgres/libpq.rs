@@ -1,4 +1,5 @@
-//! The options and variables of libpq that the driver lacks. One is accepted if the store does what its value asks for anyway.
+//! The options and environment variables of libpq that the driver lacks. Such an option is accepted only if the store already behaves as
+//! its value demands.
 
 use anyhow::ensure;
 
@@ -9,7 +10,7 @@ pub(super) const VARIABLES: &[(&str, &str)] = &[
     ("PGGSSENCMODE", "gssencmode"),
     ("PGREQUIREAUTH", "require_auth"),
     ("PGREQUIREPEER", "requirepeer"),
-    // A service can have any of the others.
+    // An entry of the service file can set any of the other options.
     ("PGSERVICE", "service"),
     ("PGSSLCERT", "sslcert"),
     ("PGSSLCERTMODE", "sslcertmode"),

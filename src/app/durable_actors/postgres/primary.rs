@@ -1,7 +1,8 @@
 //! Makes a read prove that it has run on the primary.
 //!
-//! A check in another statement proves nothing, because Pgpool-II routes each statement by itself, even within a transaction. It can also
-//! pass for a direct connection, because it announces the process id of its last backend. So the reads of all sessions carry the proof.
+//! A check in another statement proves nothing, because Pgpool-II routes each statement by itself, even within a
+//! transaction. Pgpool-II can also look like a direct connection, because it announces the process id of its last
+//! backend. So the reads of all sessions have the proof.
 //!
 //! The proof is two last columns: whether the row was found, and `pg_is_in_recovery()`. A read that finds nothing still returns a row.
 //!
@@ -18,7 +19,7 @@ use super::{
 /// it has no effect, and the choice rests on `pg_is_in_recovery()` being volatile.
 pub(super) const NO_LOAD_BALANCE: &str = "/*NO LOAD BALANCE*/";
 
-/// Adds the proof to any query. That is a quarter more work to plan, so the reads of a call have it written into them.
+/// Adds the proof to any query. The wrapper takes a quarter more work to plan, so the reads of a call have the proof in their own SQL.
 ///
 /// The offset makes the planner treat the query as if it stood alone. The join can only be a nested loop, which keeps the order of the rows.
 pub(super) fn with_proof(sql: &str) -> String {

@@ -107,8 +107,10 @@ pub(super) fn column(messages: &[SimpleQueryMessage], index: usize) -> Option<&s
     })
 }
 
-/// A pooler can change the server behind a connection, and a read's own proof follows its snapshot. So this check precedes it, for a
-/// standby that is promoted between those two.
+/// Returns the commands that begin a statement's transaction. For a read, they end with a check that the server is the primary.
+///
+/// A pooler can change the server behind a connection. A read's own [proof](super::primary) is evaluated after its snapshot is taken, so
+/// it would miss a standby that is promoted in between. This check runs before the snapshot.
 fn preamble(statement: &Statement, search_path: Option<&SearchPath>, timeout: Duration) -> String {
     let mut sql = format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};",

@@ -176,7 +176,8 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Refuses a second value. libpq replaces the first by it and the driver adds it, so either guess could lead to the wrong server.
+/// Sets a list, and refuses a second, different value. libpq would replace the first value and the driver would append to it, so either
+/// choice could lead to the wrong server.
 fn set_list(list: &mut Vec<String>, key: &str, value: &str) -> anyhow::Result<()> {
     let entries: Vec<_> = value.split(',').map(str::to_owned).collect();
     ensure!(

@@ -26,8 +26,10 @@ pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 /// For a write whose loss is harmless. It waits neither for the disk nor for a standby.
 pub(super) const WITHOUT_WAIT: &str = "synchronous_commit = off";
 
-/// An expression that makes its transaction wait for the disk. It raises only `off`, because the other values do wait, and say how
-/// long to wait for a standby. It belongs into each write: a setting of the session would miss or override a reload of the server.
+/// An expression that makes its transaction's commit wait for the disk. It changes `synchronous_commit` only from `off`, because the other
+/// values already wait, and also say how long to wait for a standby.
+///
+/// Each write has to evaluate it: a setting of the session would miss or override a reload of the server's configuration.
 macro_rules! durable_commit {
     () => {
         "set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), true)"

@@ -51,7 +51,7 @@ const DESCRIBE: Statement = Statement::read(
     FROM pg_class AS own WHERE oid = 'datad_actors'::text::regclass",
 );
 
-/// The filter keeps it from inserting anything.
+/// Replaces summaries. The `WHERE` clause passes only rows that exist, so the `INSERT` always becomes an update.
 const REPLACE: Statement = Statement::write(concat!(
     "INSERT INTO datad_actors AS stored (actor, id, version, state, summary)
     SELECT actor, id, 1, state, summary::jsonb FROM unnest($1, $2, $3, $4) AS call (actor, id, state, summary)

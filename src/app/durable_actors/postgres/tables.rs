@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{app::durable_actors::store::MessageSupport, provider::BoxError};
 
-/// The tables go beside `datad_actors`, whose identity stands for all three. The conditions of the indexes always hold: they only keep
-/// the planner from using those for other statements while the tables are small.
+/// The tables are created in the schema of `datad_actors`, whose identity stands for all three tables. The predicates of the partial
+/// indexes are always true: they only keep the planner from using these indexes for other statements while the tables are small.
 const CREATE: Statement = Statement::write(concat!(
     r#"DO $$ DECLARE own_path text := current_setting('search_path'); BEGIN
     IF to_regclass('datad_messages') IS NULL OR to_regclass('datad_outcomes') IS NULL THEN
@@ -57,7 +57,7 @@ pub(super) struct MessageTables(Mutex<TablesStatus>);
 
 #[derive(Default)]
 struct TablesStatus {
-    /// If so, a missing table is not created again, which would hide the loss of its rows.
+    /// Once the tables have been usable, a missing one is not created again, because that would hide the loss of its rows.
     were_usable: bool,
     /// Why the store fails.
     defect: Option<String>,

@@ -1,7 +1,7 @@
 //! The thread that writes. Writes that arrive during a commit share the next one.
 //!
 //! A constraint or a trigger of the application may keep a part of a statement, or roll back the whole transaction. So a transaction with
-//! a rejected write is always rolled back, and its halves are tried apart.
+//! a rejected write is always rolled back, and each half of its writes is retried in a transaction of its own.
 
 use std::{any::Any, path::PathBuf};
 
@@ -105,7 +105,8 @@ fn take_group(first: WriteCall, calls: &mut mpsc::Receiver<WriteCall>) -> Vec<Wr
     group
 }
 
-/// Even a conflict is reported only after the commit, because its cause may be in it.
+/// Runs the writes of `group`, and commits. Even a conflict is reported only after the commit, because an earlier write of the same
+/// transaction may have caused it.
 fn commit(mut transaction: Transaction<'_>, group: &[WriteCall]) -> Result<Vec<WriteResult>, WriteError> {
     let results: rusqlite::Result<_> = group.iter().map(|call| (call.operation)(&mut transaction)).collect();
     let results = results.map_err(|error| WriteError::of(&error, WriteError::Failed))?;

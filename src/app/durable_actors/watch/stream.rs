@@ -140,7 +140,7 @@ impl Stage {
     }
 }
 
-/// Compares the id with the stored ones, for as long as a stream may be silent.
+/// Compares the id with the stored ones. It retries a failed check for up to `SILENCE_MAX`.
 async fn check_id(target: &Target, check: &IdCheck) -> Result<(), WatchError> {
     let deadline = Instant::now() + SILENCE_MAX;
     let mut retry = Retry::default();

@@ -11,7 +11,7 @@ fn group_of(service: &str, members: &[(MemberState, &str)]) -> Group {
     Group::new(view.into(), &ServiceId { name: service.to_owned(), version: 1 })
 }
 
-/// Returns the group of serving members, which announce that much more.
+/// Returns a group of serving members. Each announces `service`, and the further capabilities in its element of `announced`.
 fn group(service: &str, announced: &[&str]) -> Group {
     let all = Vec::from_iter(announced.iter().map(|more| format!("{service}/1,{more}")));
     group_of(service, &Vec::from_iter(all.iter().map(|capabilities| (Serving, capabilities.as_str()))))

@@ -1,4 +1,4 @@
-//! Notices when a member has stood still for so long that its peers may have declared it dead.
+//! Detects *gaps*: pauses of a member's process that are so long that its peers may have declared it dead.
 //!
 //! A member that runs only for moments may get no heartbeat out. So two shorter gaps in a row count too, but only once: its peers then
 //! hear that it is late, and give it more time.
@@ -18,13 +18,13 @@ pub(super) struct Gaps {
     pace: Pace,
 }
 
-/// Each time is the end of the latest gap of half a lease.
+/// Whether the member has had short gaps, of at least half a lease. Each variant's time is the end of the latest one.
 #[derive(Debug, Clone, Copy)]
 #[cfg_attr(test, derive(Hash))]
 enum Pace {
     Punctual,
     Late(Duration),
-    /// Its short gaps have counted.
+    /// Two short gaps in a row have already counted as a gap, so further short ones do not.
     KnownLate(Duration),
 }
 
@@ -35,7 +35,8 @@ impl Gaps {
         Self { lease_length, last_run: now, pace: Pace::Punctual }
     }
 
-    /// Records that the member runs. Returns whether that ends a gap that counts. With etcd, no heartbeat depends on short ones.
+    /// Records that the member runs. Returns whether this ends a gap that counts. With etcd, short gaps never count, because a member's
+    /// liveness does not depend on its gossip heartbeats.
     pub(super) fn notice(&mut self, now: Duration, has_etcd: bool) -> bool {
         let before = std::mem::replace(&mut self.last_run, now);
         let is_short_gap = !has_etcd && now >= before + self.lease_length / 2;

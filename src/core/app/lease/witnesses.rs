@@ -1,6 +1,7 @@
 //! Notices when nobody is left to tell a member what it has missed.
 //!
-//! While a member is paused, its peers may invalidate without it. Only they have a record of that, and lose it when they restart.
+//! While a member is paused, its peers may invalidate without it. These peers are its *witnesses*: only they have a record of what it has
+//! missed, and they lose that record when they restart.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use crate::core::app::group::Participant;
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct Witnesses {
-    /// After a short gap, one of these will do. Otherwise a busy machine would empty all its members whenever one dies.
+    /// After a short gap, a comparison with any one of these is enough. Otherwise all members on a busy machine would empty their caches
+    /// whenever one member dies.
     any: BTreeSet<Participant>,
     /// After a long gap, each of these is needed, because the others may have been paused too.
     all: BTreeSet<Participant>,
