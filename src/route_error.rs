@@ -168,8 +168,8 @@ pub enum RouteError {
         /// The key.
         key: Key,
     },
-    /// The origin has denied a held key for longer than the [`RemovalPolicy`](crate::provider::RemovalPolicy) bridges. A retry helps
-    /// once the origin serves the key to this cluster again.
+    /// The origin has denied a held key for longer than the grace period of its [`RemovalPolicy`](crate::provider::RemovalPolicy). A
+    /// retry helps once the origin serves the key to this cluster again.
     #[error(
         "the origin keeps rejecting this cache's credentials for {key}: it is private now, or the operator has to renew them"
     )]

@@ -129,7 +129,7 @@ fn folder(wanted: Option<&Path>) -> anyhow::Result<(PathBuf, Option<tempfile::Te
     Ok((wanted.to_owned(), None))
 }
 
-/// Writes a fresh cluster key that only this user can read, unless the folder has one. That may be a real cluster's.
+/// Writes a fresh cluster key that only this user can read. An existing valid key is kept, because it may be a real cluster's.
 fn write_key(folder: &Path) -> anyhow::Result<PathBuf> {
     let path = folder.join("cluster.key");
     if read_text(&path).is_ok_and(|text| ClusterKey::parse(&text).is_ok()) {
@@ -260,7 +260,8 @@ impl Cluster<'_> {
                 arguments.push(format!("--{option}={value}"));
             }
         }
-        // A new file shows as soon as an edit does. For repositories, the setting would turn off a quicker check.
+        // Cache a 404 only briefly, so that a new file shows as soon as an edit does. Not with --git, where setting
+        // `not_found_ttl` would turn off the quicker recheck of missing repositories.
         let provider = &self.options.provider;
         if provider.files.as_deref().is_some_and(is_directory)
             && provider.git.is_none()

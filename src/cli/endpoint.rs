@@ -333,7 +333,7 @@ impl Connection {
     pub(super) async fn json(&self, response: Response) -> anyhow::Result<Value> {
         let body = self.successful(response).await?.bytes().await.map_err(|error| unreachable(&self.at, &error))?;
         let mut decoder = serde_json::Deserializer::from_slice(&body);
-        // The state of an actor may be nested more deeply.
+        // The state of an actor may be nested more deeply than serde_json's default limit.
         decoder.disable_recursion_limit();
         Value::deserialize(&mut decoder)
             .with_context(|| format!("{} did not return JSON; is it a datad-gossip node?", self.at.text()))

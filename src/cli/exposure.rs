@@ -85,7 +85,7 @@ fn is_bucket(source: &str) -> bool {
         && !Files::is_web_source(source)
 }
 
-/// Any signed request counts, because the role of a machine or a pod needs no variable.
+/// Counts S3 as a credential unless signing is turned off, because the IAM role of a machine or a pod needs no variable.
 fn credentials_of_bucket() -> Option<&'static str> {
     let skips = std::env::var("AWS_SKIP_SIGNATURE").unwrap_or_default().to_ascii_lowercase();
     let is_signed = !["1", "true", "on", "yes", "y"].contains(&skips.as_str());

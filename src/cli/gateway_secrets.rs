@@ -1,6 +1,6 @@
 //! Keeps the admin token and the webhook secret of a running gateway in step with their files.
 //!
-//! That does not wait for a reload, which an error in any other file would stop.
+//! This is independent of a reload of the settings, which an error in any other file would stop.
 
 use std::{
     os::unix::fs::MetadataExt,
@@ -20,7 +20,7 @@ use super::{
     setup::{Plan, Secrets},
 };
 
-/// How often the files are checked. A change applies once it has lasted for one interval, so a half-written file does not.
+/// How often the files are polled. A change applies only once it has lasted for one interval, so a half-written file is ignored.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct GatewaySecrets {
@@ -113,7 +113,7 @@ impl State {
         [&self.admin_token, &self.webhook].map(|file| file.as_ref()?.secret.clone())
     }
 
-    /// Returns the inode of each file, and when that last changed.
+    /// Returns the inode number and the ctime of each file.
     fn fingerprints(&self) -> [Option<(u64, i64, i64)>; 2] {
         [&self.admin_token, &self.webhook].map(|file| {
             let metadata = file.as_ref()?.path.metadata().ok()?;
@@ -123,7 +123,7 @@ impl State {
 }
 
 impl SecretFile {
-    /// Takes the file's secret. After an error, the previous one stays only if the file still has it.
+    /// Reads the secret from the file. After an error, the previous secret stays valid only if a line of the file still has it.
     fn reload(&mut self, read: fn(&Path) -> anyhow::Result<String>) -> anyhow::Result<()> {
         // A pipe can be read only once.
         if self.path.exists() && !self.path.is_file() && !self.path.is_dir() {

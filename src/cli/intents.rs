@@ -143,8 +143,8 @@ async fn request_deny_rules(node: &Connection) -> anyhow::Result<Response> {
     node.send(node.request(Method::GET, "-/deny", &[])).await
 }
 
-/// Returns whether a rule is the cluster's own. An imported copy of an inherited one would outlast it. 0.7.0 lists and exports those
-/// by the keys of their records.
+/// Returns whether a rule is the cluster's own, as opposed to inherited from an upstream tier. An imported copy of an inherited rule
+/// would outlast the original. Release 0.7.0 lists and exports inherited rules under their record keys, `%upstream/...`.
 fn is_own(rule: &DenyRule) -> bool {
     !rule.inherited && !rule.pattern.as_str().starts_with("%upstream/")
 }

@@ -87,7 +87,7 @@ const FILES: [&str; 7] = [
 pub(super) struct Running {
     pub(super) gateway: Gateway,
     pub(super) secrets: GatewaySecrets,
-    /// That of the settings at the start, because a new `--auth` or `--http` needs a restart.
+    /// The exposure at startup, because a new `--auth` or `--http` needs a restart.
     pub(super) exposure: Exposure,
     pub(super) node: Client,
     pub(super) allow: AllowList,

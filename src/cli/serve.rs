@@ -233,7 +233,7 @@ async fn serve_clients(
 /// Makes the node's folders private. An earlier release or a volume mount may have opened them up.
 fn make_private(plan: &Plan) -> anyhow::Result<()> {
     let mut folders = vec![plan.data.join("node")];
-    // Without `held`, a folder of that name is the user's.
+    // A `git` or `files` folder without the subfolder `held` belongs to the user, not to a node.
     folders.extend(["git", "files"].map(|name| plan.data.join(name)).into_iter().filter(|it| it.join("held").exists()));
     if plan.origin.sources().into_iter().any(|source| matches!(source, Origin::Exec { .. })) {
         folders.push(plan.data.join("exec"));

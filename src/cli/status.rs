@@ -114,7 +114,7 @@ pub(super) async fn status(ask: &Ask) -> Result<(), Failure> {
         tokio::join!(endpoint.get("status", CHECK), endpoint.get("usage", &[]), endpoint.get("app", &[]));
     let mut document = document?;
     endpoint.check_token();
-    // The status is useful without these.
+    // Ignore errors of these two requests: the status is useful without them.
     for (name, part) in [("usage", &usage), ("app", &app)] {
         if let (Some(fields), Ok(part)) = (document.as_object_mut(), part) {
             fields.insert(name.to_owned(), part.clone());

@@ -47,7 +47,7 @@ impl<'de> Visitor<'de> for Settings {
     }
 }
 
-/// A table, or the reader of one of its keys. Keys are renamed while they are read, so that errors keep their lines.
+/// Wraps the deserializer of a table or of one of its keys. Keys are renamed while they are read, so that errors keep their line numbers.
 struct Renaming<'a, T> {
     inner: T,
     is_old: &'a Cell<bool>,

@@ -125,8 +125,8 @@ impl Gateway {
         self.service.state.auth.reload_rights()
     }
 
-    /// Has [`Client::check`] report why the files of the secrets for [`replace_access`](Self::replace_access) are unusable,
-    /// with one message for each. They replace the previous ones.
+    /// Sets the problems that [`Client::check`] reports about the files from which the secrets for
+    /// [`replace_access`](Self::replace_access) are read. Pass one message for each unusable file. The list replaces the previous one.
     pub fn report_unusable_secrets(&self, problems: Vec<String>) {
         self.service.state.secret_problems.publish(problems.into());
     }

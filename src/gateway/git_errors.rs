@@ -3,8 +3,8 @@
 //! Of a failed `GET info/refs`, git prints the body if that is plain text. Of a failed `POST git-upload-pack` it prints only the
 //! status, so that becomes a 200 with an error packet (gitprotocol-pack(5), `error-line`).
 //!
-//! libgit2 and dulwich show a status but no error packet, so only git itself gets one. A lower tier keeps the status, because it would take an error packet for the origin's refusal. The gateway has counted and logged
-//! the response before it is rewritten.
+//! libgit2 and dulwich show a status but no error packet, so only git itself gets one. A lower tier gets the status, because it would
+//! take an error packet for the origin's refusal. The gateway has counted and logged the response before it is rewritten.
 
 use axum::body::{Body, to_bytes};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};

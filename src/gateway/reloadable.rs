@@ -30,8 +30,8 @@ pub(crate) struct Reloadable<T> {
     pub(crate) problems: Arc<FileProblems>,
 }
 
-/// Reads the files, given the previous value. It leaves out what is unusable, and adds an error for that to the list. Failing
-/// instead would keep the previous value, and with it every right that has been removed since.
+/// Reads the files, given the previous value. It skips what is unusable, and adds an error for each such part to the
+/// list. Failing instead would keep the previous value, and with it every right that has been removed since.
 type Reader<T> = Box<dyn Fn(Option<&T>, &mut Vec<io::Error>) -> io::Result<T> + Send>;
 
 /// Identifies a version of a file. The modification time would not: `cp -p`, `rsync -a` and Nix set it.

@@ -15,7 +15,7 @@ use crate::provider::{
 #[derive(Debug, Clone, Copy)]
 struct Prefixed;
 
-/// Removes the prefix, and returns whether there was one. The request is then one for data.
+/// Removes the prefix, and returns whether there was one. A request with the prefix is a data request, not one for the admin API.
 pub(super) fn strip<B>(request: &mut Request<B>) -> bool {
     let Some(uri) = without_prefix(request.uri()) else { return false };
     *request.uri_mut() = uri;

@@ -13,7 +13,7 @@ use tokio::{sync::Notify, task::yield_now};
 
 use crate::util::yielding::yield_briefly;
 
-/// A frame takes no further item from either size on.
+/// A frame is full once it reaches either of these limits.
 const FRAME_ITEMS: usize = 16;
 const FRAME_BYTES: usize = 64 << 10;
 
@@ -54,9 +54,10 @@ impl Batching {
 
 /// Wakes or spawns the `tasks` of a frame with `start`.
 ///
-/// Each task that is scheduled would wake an idle thread, which costs more than a call. That thread may take the reader's core, run the
-/// one task, and sleep again. So several are started like a task that has yielded: tokio schedules all of those, and then wakes one thread.
-/// The reader yields too, so that they run before it decodes the next frame. They also start if this is cancelled.
+/// Scheduling each task separately would wake an idle thread, which costs more than a call. That thread may take the
+/// reader's core, run the one task, and sleep again. So several tasks are started from the waker of a `yield_now`:
+/// tokio schedules all yielded tasks first, and then wakes one thread. The reader yields too, so that the tasks run
+/// before it decodes the next frame. They also start if this future is cancelled.
 pub(super) async fn start_together<T: Send + 'static>(tasks: Vec<T>, start: fn(T)) {
     if tasks.len() <= 1 {
         return tasks.into_iter().for_each(start);
@@ -64,7 +65,7 @@ pub(super) async fn start_together<T: Send + 'static>(tasks: Vec<T>, start: fn(T
     let waker = Waker::from(Arc::new(TaskGroup { tasks: Mutex::new(tasks), start }));
     let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
     yield_briefly().await;
-    // The thread that has them may be busy.
+    // Start the tasks here if they have not started yet: the thread that holds the deferred waker may be busy.
     waker.wake();
 }
 

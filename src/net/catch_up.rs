@@ -1,6 +1,6 @@
-//! Lets QUIC work off its backlog on a node whose tasks wait long for their turn.
+//! Lets QUIC work off its backlog on a node with a high scheduling latency.
 //!
-//! quinn yields after a few dozen packets. If its next turn comes seconds later, gossip alone is more than that.
+//! quinn yields after a few dozen packets. If it is next polled seconds later, gossip alone delivers more packets than it handles.
 
 use std::{future::poll_fn, io, pin::Pin, sync::Arc, task::Poll, time::Instant};
 
@@ -8,7 +8,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 use super::pulse::Pulses;
 
-/// How often each of quinn's tasks is polled in one turn of a late node.
+/// How often each of quinn's tasks is polled in a row while the runtime lags; see [`Pulses::is_late`].
 const LATE_POLLS: usize = 64;
 
 #[derive(Debug)]

@@ -291,7 +291,7 @@ impl Net {
     }
 
     /// Closes `old`, which `new` replaces, unless its other end is still there: requests in
-    /// progress on it then go on. The [watch](super::pulse) closes it if it becomes surplus.
+    /// progress on it then go on. The [idle check](super::pulse) closes it if it is unused and the peer has too many connections.
     ///
     /// Requests on a dead connection do not wait for its idle timeout: QUIC ends idle connections
     /// silently, and waits ever longer before it repeats unacknowledged packets.

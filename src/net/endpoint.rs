@@ -48,7 +48,7 @@ const GOODBYES_MAX: usize = 64;
 /// peer that has answered gets [`DIAL_TIMEOUT`], for it may just be busy.
 const SILENT_ROUND_TRIPS: u32 = 22;
 const SILENT_MIN: Duration = Duration::from_millis(1_100);
-/// Those of a handshake and its hello. A late member may need its grace period for each.
+/// The round trips of a handshake and its hello. An overloaded member may need the grace period of `local_health` for each.
 const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// The shortest time between two stateless resets. A peer that uses a connection that this end has
 /// given up gets one, and dials again. With this value, a node with hundreds of peers resets all of
@@ -97,7 +97,7 @@ pub(crate) struct Net {
     pub(super) revision: u16,
     /// The timeout for the first packet from a dialled peer.
     pub(super) silence_max: Duration,
-    /// What a handshake with a late member may take in addition.
+    /// The extra time that a handshake with an overloaded member may take.
     pub(super) grace: Duration,
     pub(super) pulses: Arc<Pulses>,
 }
@@ -209,7 +209,7 @@ impl Net {
         }))
     }
 
-    /// Runs `work`, in a task of its own only if it has to wait. On a busy node, each task would wait for its turn.
+    /// Polls `work` once, and spawns it only if it is pending. On a busy node, each new task would wait to be scheduled.
     pub(super) fn run_or_spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let mut work = Box::pin(work);
         if work.as_mut().now_or_never().is_none() {
@@ -232,7 +232,7 @@ impl Net {
         self.proof.load().shown.chain()
     }
 
-    /// Returns the public key of each authority that this node accepts. Each cluster key stands for one.
+    /// Returns the public key of each certificate authority that this node accepts. Each cluster key yields one authority.
     pub(crate) fn authority_keys(&self) -> Vec<Vec<u8>> {
         self.proof.load().shown.authority_keys()
     }

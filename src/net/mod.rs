@@ -19,7 +19,8 @@
 //!   clients cannot stall gossip. Up to 512 MiB from one peer may be buffered. Gossip uses streams, because large
 //!   messages exceed a QUIC datagram.
 //! - **Recovery does not wait for QUIC's backoff:** see `request/stall_probe.rs` and `net/congestion.rs`.
-//! - **A busy node keeps its connections:** see `net/pulse.rs` and `net/catch_up.rs`. Its handshakes take as many of its turns as they need.
+//! - **A busy node keeps its connections:** see `net/pulse.rs` and `net/catch_up.rs`. Its handshake timeouts stretch with its
+//!   scheduling latency.
 //! - **Stateless resets work across restarts**, at up to 10,000 a second, because hundreds of peers need one after a
 //!   partition.
 //! - **Writes also watch for a stopped stream.** quinn does not wake a writer that waits for the connection, which

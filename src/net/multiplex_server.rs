@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-/// While so many parts wait for a frame, no further calls are read.
+/// Backpressure: while this many reply parts are queued, no further calls are read.
 const PARTS_MAX: usize = 128;
 
 /// The calls of one stream. Only its own task uses this.
@@ -52,7 +52,7 @@ struct State {
 /// The replies that wait for their stream.
 struct Outgoing {
     small: ReplyQueue,
-    /// Takes the replies of several pieces, if the peer has opened a second stream.
+    /// The queue for replies that are split into several pieces, if the peer has opened a second stream.
     large: Option<ReplyQueue>,
 }
 
@@ -106,7 +106,7 @@ pub(super) async fn answer(
     tokio::select! {
         biased;
         written = calls.write_all(&mut streams) => written?,
-        // The peer ends its side when it waits for nothing.
+        // The peer finishes its side of the stream when it awaits no more replies.
         Some(ended) = read => ended?,
     }
     handling.acknowledged();
@@ -147,7 +147,7 @@ impl Calls {
         Ok(())
     }
 
-    /// Hands a call to its service, and returns the task that it needs.
+    /// Hands a call to its service, and returns the task to spawn for it, if it needs one.
     fn start(
         &self,
         inbound: &dyn PeerService,
@@ -166,7 +166,7 @@ impl Calls {
         task
     }
 
-    /// Sends replies until no call can have another one, and waits for the peer to acknowledge them.
+    /// Sends replies until no more can come, and waits for the peer to acknowledge them.
     async fn write_all(&self, streams: &mut [ResetOnDrop]) -> Result<(), CodecError> {
         let pairs = streams.iter_mut().zip(self.outgoing.queues());
         try_join_all(pairs.map(|(send, queue)| self.write(&mut send.0, queue))).await?;

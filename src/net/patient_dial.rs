@@ -40,7 +40,7 @@ impl Net {
         });
     }
 
-    /// Returns what shows that the node with this name still runs at `address`.
+    /// Returns the evidence, if any, that the node with this name still runs at `address`.
     pub(crate) fn sign_of_life(&self, address: SocketAddr, name: &NodeName) -> Option<SignOfLife> {
         let is_meant =
             |slot: &ConnectionState| matches!(slot, ConnectionState::Up(it) if it.name == *name && it.is_open());

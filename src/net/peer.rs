@@ -165,7 +165,7 @@ impl Peer {
         self.connection.close_reason().is_none()
     }
 
-    /// Like [`Self::is_open`], which has to wait while quinn sends. A stream of calls ends with its connection.
+    /// Like [`Self::is_open`], but avoids quinn's lock if a stream of calls exists, since such a stream ends with its connection.
     pub(crate) fn takes_calls(&self) -> bool {
         self.small_requests.has_stream() || self.is_open()
     }

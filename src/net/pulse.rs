@@ -1,9 +1,10 @@
-//! Closes the connections on which nothing arrives, and surplus ones.
+//! Closes idle connections, on which nothing arrives, and redundant ones.
 //!
-//! QUIC's idle timeout cannot do that. Where tasks wait long for their turn, it fires while the peer's packets are still unread. So it is
-//! set much longer, and silence is counted here in looks, each of which takes a turn.
+//! QUIC's idle timeout is not suitable. On a node with a high scheduling latency, it fires while the peer's packets are
+//! still unread. So it is set much longer, and this module counts silence in *looks*: periodic checks of a connection's
+//! count of received datagrams. A lagging runtime delays the looks too, so the timeout stretches with the lag.
 //!
-//! Dials that cross leave two connections, and each end uses one. Slow handshakes can leave more.
+//! When two nodes dial each other at once, they get two connections, and each end uses one. Slow handshakes can leave more.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{errors::code, peer::Peer, transport::QUIC_IDLE_TIMEOUTS};
 
-/// The looks within an idle timeout.
+/// The number of checks per idle timeout.
 const LOOKS: u32 = 12;
 /// A peer that has just come back from a silence may stay silent for this many times as long,
 const GRACE_PER_SILENCE: u32 = 4;
@@ -40,7 +41,7 @@ pub(super) struct Pulses {
 struct Watched {
     peer: Weak<Peer>,
     pulse: Pulse,
-    /// The frames that its streams had carried at the last search for surplus connections.
+    /// Its count of stream frames at the last search for redundant connections.
     stream_frames: u64,
 }
 
@@ -49,12 +50,12 @@ struct Watched {
 struct Pulse {
     datagrams: u64,
     silence: u32,
-    /// The silence that it is allowed after earlier ones.
+    /// The silence that it is allowed because of earlier ones, if that exceeds the idle timeout.
     grace: u32,
 }
 
 impl Pulse {
-    /// Takes in how many datagrams have arrived so far. Returns false if the peer has been silent for too long.
+    /// Records how many datagrams have arrived so far. Returns false if the peer has been silent for too long.
     fn look(&mut self, datagrams: u64) -> bool {
         if std::mem::replace(&mut self.datagrams, datagrams) == datagrams {
             self.silence += 1;
@@ -81,7 +82,7 @@ impl Pulses {
         });
     }
 
-    /// Returns whether the latest look came a whole interval late.
+    /// Returns whether the runtime lags: the latest check ran at least one interval late.
     pub(super) fn is_late(&self) -> bool {
         self.is_late.load(Relaxed)
     }
@@ -92,7 +93,7 @@ impl Pulses {
         while stop.run_until_cancelled(sleep(self.interval)).await.is_some() {
             let away = std::mem::replace(&mut looked, Instant::now()).elapsed();
             self.is_late.store(away >= 2 * self.interval, Relaxed);
-            // QUIC would take a suspension for a round trip, and pace the connection by that.
+            // After a suspension of the process, QUIC would measure the pause as a round-trip time, and pace the connection by it.
             let was_suspended = away >= self.interval * LOOKS * QUIC_IDLE_TIMEOUTS;
             self.all().retain_mut(|Watched { peer, pulse, .. }| {
                 let Some(peer) = peer.upgrade() else { return false };

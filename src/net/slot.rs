@@ -17,7 +17,7 @@ pub(super) enum ConnectionState {
     Down { error: DialError, failures: u32, retry: Instant },
 }
 
-/// What has come from an address during a patient dial.
+/// What has arrived from an address during a [dial with a long timeout](super::patient_dial).
 #[derive(Default)]
 pub(super) struct Heard {
     pub(super) has_packet: bool,

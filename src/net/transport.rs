@@ -12,9 +12,9 @@ use crate::{config::Profile, limits::Limits};
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that opens a stream has this long to send its header.
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The accepting side gives a handshake and its hello this long, and the grace period of a late member if it has room.
+/// The accepting side's timeout for a handshake and its hello. It is extended for overloaded members while few handshakes run.
 pub(super) const ACCEPT_TIMEOUT: Duration = DIAL_TIMEOUT.saturating_add(OPENING_TIMEOUT);
-/// QUIC's own idle timeout, in those of the profile. A connection's [pulse](super::pulse) usually ends it after one.
+/// QUIC's own idle timeout, as a multiple of the profile's. The [idle check](super::pulse) usually closes a connection after one.
 pub(super) const QUIC_IDLE_TIMEOUTS: u32 = 10;
 /// Handshakes in progress before further ones are refused.
 pub(super) const HANDSHAKES_MAX: usize = 256;

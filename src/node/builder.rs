@@ -102,7 +102,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets credentials that nobody else has. For a store, all such nodes are one cluster.
+    /// Sets a random cluster key, so no other node can join. A store of durable actors does not tell such nodes apart by their keys.
     pub(super) fn without_key(mut self) -> Self {
         self.credentials = Some(Credentials::ClusterKey(ClusterKey::generate()));
         self
@@ -196,16 +196,16 @@ impl NodeBuilder {
     }
 
     /// Lets this node host its durable types beside other clusters that use the same stores. Each cluster then handles some of the
-    /// others' messages and timers. By default, only the one that a store has known for longest hosts.
+    /// others' messages and timers. By default, only the cluster that a store has known for longest hosts the actors.
     #[must_use]
     pub fn shared_stores(mut self, is_intended: bool) -> Self {
         self.stores.are_shared = is_intended;
         self
     }
 
-    /// Declares a planned move away from the store with this identity, which the log and `doctor` of a node with another store name in
-    /// hexadecimal. This node is then ready beside the hosts of that store, and takes over when they have all left. Repeat it for each
-    /// store.
+    /// Declares a planned move away from the store with this identity. A node with another store shows the identity in
+    /// its log and in `doctor`, in hexadecimal. This node then becomes ready beside the hosts of the old store, and
+    /// takes over when they have all left. Call it once for each store.
     #[must_use]
     pub fn replaces_store(mut self, identity: u64) -> Self {
         self.stores.replaced.insert(identity);

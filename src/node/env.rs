@@ -90,7 +90,8 @@ impl Env {
         Ok(self.raw("DATAD_DATA").into_iter().fold(builder, NodeBuilder::data_folder))
     }
 
-    /// Refuses a near miss of a variable. Other names may belong to the `datad-gossip` program, or to the application.
+    /// Rejects a name that looks like a typo of a known variable. Other names may belong to the `datad-gossip` program,
+    /// or to the application.
     fn check_names(&self) -> Result<(), EnvError> {
         for name in unknown_variables(self.0.clone(), &VARIABLES) {
             if let Some(meant) = mistyped_variable(&name, &VARIABLES) {

@@ -1,7 +1,7 @@
 //! Copies the deny rules of upstream tiers into the catalog, as [inherited] records.
 //!
-//! Every member polls, so the rules arrive while any of them reaches the upstream. A member writes only what differs, and removes only
-//! what it had before it asked. No request waits for a poll, and a failed one changes nothing.
+//! Every member polls, so the rules arrive while any of them reaches the upstream. A member writes only the records that differ, and
+//! removes only records that it had before it sent the poll. No request waits for a poll, and a failed poll changes nothing.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -24,10 +24,11 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Until then, a client's request usually shows what the origin is, and the settings of the other members are known.
+/// The delay before the second poll. By then, a client's request has usually shown whether the origin is a tier, and
+/// the settings of the other members are known.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
-/// Records with the longest key and reason then fit into one message.
+/// The records in one write. This many fit into one message, even with the longest key and reason.
 const BATCH_KEYS: usize = 256;
 
 /// Starts a poll for each HTTP origin. An offline node keeps the rules that it has.
@@ -49,7 +50,7 @@ pub(crate) fn start(shared: &Arc<Shared>) {
 struct RulePoll {
     shared: Arc<Shared>,
     prefix: String,
-    /// Those of all origins.
+    /// The key prefixes of all origins.
     prefixes: Vec<String>,
     marker: Key,
     origin: Arc<dyn HttpOrigin>,
@@ -92,7 +93,7 @@ impl RulePoll {
         key_sets::find(&shared.into(), Which::All, &self.prefix, 1, is_own).await.is_ok_and(|keys| !keys.is_empty())
     }
 
-    /// `probed` keeps the result of the only probe that is answered.
+    /// Polls once. `probed` caches the first answer to a probe of whether the origin is a tier, so that it is not probed again.
     async fn poll(&self, probed: &mut Option<HostKind>, has_unexplained_copies: bool) -> Result<(), PollError> {
         let stored = self.shared.lookup.policy.denied.load().inherited().remove(&self.prefix).unwrap_or_default();
         let marker = match stored.get(&self.marker) {
@@ -116,7 +117,7 @@ impl RulePoll {
     async fn fetch(&self, stored: &Records) -> Result<(), PollError> {
         let shown = match timeout(POLL_INTERVAL, self.origin.deny_rules()).await.map_err(|_| PollError::Timeout)? {
             Ok(shown) => shown,
-            // A real origin has taken over the URL.
+            // The URL now leads to a server that is not a tier.
             Err(UpdateError::NotFound) if self.origin.kind() == Some(HostKind::Plain) => {
                 return write(&self.shared, stored, &Records::new()).await;
             }
@@ -124,7 +125,7 @@ impl RulePoll {
             Err(error) => return Err(error.into()),
         };
         let mut wanted = inherited::records_for(&self.prefix, &self.prefixes, &shown.rules);
-        // The loss of a right must not lift a rule.
+        // Keep the stored rules that the upstream hides from this tier: losing a read right there must not lift a rule.
         for (key, reason) in stored {
             let Some(pattern) = InheritedKey::parse(key).and_then(InheritedKey::pattern) else { continue };
             let kind = self.shared.context.mount_of(&pattern).map_or("", |mount| mount.0.kind());

@@ -18,7 +18,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// Returns what the node still waits for. If that is nothing, only its stores can make it unready again.
+/// Returns what the node still waits for. Once the list has been empty, only the stores of durable actors can add to it again.
 pub(crate) async fn waits_for(shared: &Shared) -> Vec<Explained> {
     let Shared { context, lifecycle, peers, .. } = shared;
     let stores = context.services.store_obstacles.borrow().clone();

@@ -6,6 +6,8 @@
 //!
 //! The catalog is durable on all members and repairs itself, so a removal survives restarts and outages, and reaches the nodes that
 //! hold only the LFS objects of a repository. An answer that changes no record writes nothing.
+//!
+//! A [survey](super::survey) probes a sample of the origin's other keys, to tell a deletion from an outage.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +25,7 @@ use crate::{
     runtime::{Shared, removals::Report},
 };
 
-/// Reports that are recorded at once. Most of them wait for one survey, or for the disks.
+/// The most reports that are processed concurrently. Most of them wait for one [survey](super::survey), or for the disks.
 const REPORTS_MAX: usize = 256;
 /// How often the removals of keys that no node holds any more are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);

@@ -22,18 +22,18 @@ use crate::{
 
 /// Other keys in a survey. A clear majority ends it after half of them.
 const SAMPLE_KEYS: usize = 32;
-/// The concurrency of a survey that a client waits for. This many probes usually decide it.
+/// The concurrent probes of a survey that a client waits for. This many are a majority of the sample, so they usually decide it.
 const PROBES_AT_ONCE: usize = 17;
-/// How long a verdict also holds for the other keys of its package or, after a mass loss, for all keys.
+/// How long a verdict is cached. It applies to the other keys of the same package, or to all keys if the origin has lost most.
 const VERDICT_TTL: Duration = Duration::from_secs(10);
 
 /// What a survey decides about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stake {
-    /// Whether clients get 404. Keys that they already do not get are left out, or rotated nightly builds would count as a mass
-    /// loss for good.
+    /// Whether clients get 404. Keys that are already refused are not sampled. Otherwise old nightly builds that the
+    /// origin has rotated out would make it look forever as if the origin had lost most keys.
     Reads,
-    /// Whether the copies are dropped. Only keys that an earlier survey has found deleted are left out.
+    /// Whether the copies are dropped. Only keys that an earlier survey has found deleted are not sampled.
     Copies,
 }
 
@@ -45,7 +45,7 @@ parts! {
     }
 }
 
-/// Returns whether the origin has lost most of the held keys, together with `missing`. Each origin has one such survey at a time.
+/// Returns whether the origin has lost most of the held keys, not just `missing`. Only one such survey runs per origin (single flight).
 pub(crate) async fn has_vanished(shared: &Shared, missing: &Key) -> bool {
     let Shared { context, routing, .. } = shared;
     let reports = &routing.origins.removals;
@@ -86,8 +86,8 @@ pub(crate) async fn survey(parts: &Parts, activity: &activity::Parts, missing: &
     survey.verdict()
 }
 
-/// Records the absence of files that no client may ever request again. The probe of a repository also fails if it has no commits, but
-/// its refresh finds a removal anyway.
+/// Records that the origin lacks the `absent` files, since no client may ever request them again. Repositories are
+/// skipped: their probe also fails if they have no commits, and their refresh detects a removal anyway.
 fn start_grace_periods(Parts { context, routing, .. }: &Parts, absent: &[Key]) {
     for key in absent {
         if !context.is_repository(key) && removals::policy(context, key) != RemovalPolicy::RefuseDenied {

@@ -4,7 +4,7 @@ use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
-/// Dropping it spawns its task, so that cannot be lost.
+/// A task that is spawned when this value is dropped, so it cannot be lost.
 pub(crate) struct DeferredTask(Option<Task>);
 
 struct Task {
@@ -16,7 +16,7 @@ struct Task {
 }
 
 impl DeferredTask {
-    /// Prepares a task that ends with `future` or `stop`, and is `tracked` until then.
+    /// Prepares a task that runs until `future` completes or `stop` is cancelled. It holds `tracked` until then.
     pub(crate) fn new(
         future: BoxFuture<'static, ()>,
         runtime: Handle,
@@ -35,7 +35,7 @@ impl Drop for DeferredTask {
     fn drop(&mut self) {
         let Some(Task { future, runtime, stop, tracked }) = self.0.take() else { return };
         runtime.spawn(async move {
-            // A short task then ends without ever waiting for the token.
+            // Poll `future` first, so that a short task ends without ever registering with the cancellation token.
             tokio::select! {
                 biased;
                 () = future => {}

@@ -48,7 +48,7 @@ pub(crate) fn decode_header(value: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(LETTERS_MAX).collect()
 }
 
-/// What a typed rule may mean, as keys spell it. Never empty; an image may have several.
+/// The key patterns that a rule, as the operator has entered it, may mean. Never empty; an image may have several.
 pub(crate) type Spellings = Vec<Key>;
 
 /// A key pattern, or `PACKAGE@VERSION`.
@@ -66,7 +66,7 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
-    /// Returns `None` if the record is a marker.
+    /// Returns `None` if the record is not a rule, but the marker of an upstream tier; see [`inherited`].
     fn new(record: &Key, reason: Arc<str>) -> Option<Self> {
         let pattern = InheritedKey::parse(record).map_or_else(|| Some(record.clone()), InheritedKey::pattern)?;
         let text = pattern.as_str();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// A download whose first bytes have arrived. It is a wire type.
+/// A download whose first bytes have arrived, or a key that is queued behind other downloads. It is a wire type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RunningDownload {
     /// `None` if the key is still queued. Its response is then unknown, and the times are those of the downloads ahead of it.
@@ -20,7 +20,7 @@ pub(crate) struct RunningDownload {
 pub(crate) struct Waited(pub(crate) Instant);
 
 impl RunningDownload {
-    /// From this age on, responses begin before the download has ended. pip gives up after 15 s without a byte.
+    /// A download of this age counts as long: responses then begin before it has ended. pip gives up after 15 s without a byte.
     pub(crate) const LONG: Duration = Duration::from_secs(10);
 
     pub(crate) fn new(content_type: String, age: Duration, idle: Duration, since_failure: Option<Duration>) -> Self {

@@ -12,7 +12,7 @@ pub(crate) const DELETED: &str = "deleted";
 pub(crate) const CHECKED: &str = "done";
 /// Its value in a request between nodes that may only be served from what the origin has listed.
 pub(crate) const LISTED: &str = "listed";
-/// Its value in the refusal of a key that its origin has denied for too long.
+/// The value of `VALIDATION` in the error response for a key that its origin has denied for too long.
 pub(crate) const REVOKED: &str = "revoked";
 
 /// Begins the path of a client that accepts a stale git listing. No key begins like that.

@@ -13,7 +13,7 @@ pub const AT_LEAST: HeaderName = HeaderName::from_static("x-datad-at-least");
 pub const SECOND_OPINION: HeaderName = HeaderName::from_static("x-datad-second-opinion");
 /// The response header that reports the validation of a request with a [maximum age](super::Freshness::MaxAge). Its value is `fresh`, or
 /// the reason why the response may be stale: `timeout`, `unavailable`, `rate-limited`, `denied`, `deleted` or `unchecked`.
-/// The refusal of a key that its origin keeps denying has `revoked`.
+/// The error response for a key that its origin keeps denying has `revoked`.
 pub const VALIDATION: HeaderName = HeaderName::from_static("x-datad-validation");
 /// The request header that identifies a client, for providers that schedule their work fairly. Its opaque value is the
 /// same at every node. Requests of the application itself and of copying peers have none.
@@ -72,5 +72,5 @@ pub(crate) const WANT_DIGEST: HeaderName = HeaderName::from_static("x-datad-want
 pub(crate) const ACCEPTS_STALE: HeaderName = HeaderName::from_static("x-datad-accepts-stale");
 /// The client's URL has [`STALE_PREFIX`](super::STALE_PREFIX), so links for it need that too.
 pub(crate) const BY_PREFIX: HeaderValue = HeaderValue::from_static("prefix");
-/// The client is a lower tier, which reads the mark of a stale response and decides for its own clients.
+/// The client is a lower tier, which sees in [`VALIDATION`] that a response is stale, and decides for its own clients.
 pub(crate) const AS_TIER: HeaderValue = HeaderValue::from_static("tier");

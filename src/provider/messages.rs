@@ -4,8 +4,8 @@
 //!   POST /NAME/VERSION  {"word":"x"}  ->  a line for each reply: {"Ok":7}, or {"Err":"the reason"} at the end
 //! ```
 //!
-//! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON. What that
-//! [cannot carry](crate::encoding::message) is CBOR. Such a reply is a zero byte, a big-endian `u32` length and the value.
+//! They are routed like data requests, with a marker that HTTP clients cannot set. They are encoded as JSON, or as CBOR if JSON [cannot
+//! represent](crate::encoding::message) the value. A CBOR reply is a zero byte, a big-endian `u32` length and the value.
 
 use std::{
     collections::BTreeMap,
@@ -52,8 +52,8 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The name, the same at all nodes: letters, digits, `.`, `-` and `_`.
     const NAME: &'static str;
-    /// The message's version. Increase it for incompatible changes. A new `Option` field needs none: a holder that lacks it refuses
-    /// only the messages in which it is set.
+    /// The message's version. Increase it for incompatible changes. A new `Option` field needs no increase: a holder
+    /// that lacks the field refuses only the messages in which it is set.
     const VERSION: u16 = 1;
     /// Whether the message is idempotent. If so, it is retried or hedged when a holder fails or is slow.
     const REPEATABLE: bool = false;
@@ -122,8 +122,8 @@ pub(crate) struct ToHandler {
 /// Maps an encoded message to its encoded replies.
 type Answer = dyn Fn(Key, &[u8]) -> Result<BoxStream<'static, Bytes>, String> + Send + Sync;
 
-/// Takes an encoded call to an actor or a cache without waiting. It runs in the task of a connection or of the caller, so all it does
-/// with the application's code is to decode the call.
+/// Accepts an encoded call to an actor or a cache without waiting. It runs in the task of a connection or of the
+/// caller, so the only application code that it runs is the decoding of the call.
 type Serve = dyn Fn(Key, &[u8], ReturnAddress) -> Result<Accepted, String> + Send + Sync;
 
 /// Why no handler has run.
@@ -213,7 +213,8 @@ impl Handlers {
         self
     }
 
-    /// Registers a handler for an internal call with its own encoding. What is left of a call gets a task, which ends with its caller.
+    /// Registers a handler for an internal call with its own encoding. If the handler cannot finish at once, its future
+    /// runs in a task, which is aborted when the caller cancels.
     pub(crate) fn on_bytes<A>(
         mut self,
         path: String,
@@ -300,10 +301,10 @@ fn decoding<T>(start: impl FnOnce() -> Result<T, String>) -> Result<T, Unhandled
     catch_unwind(AssertUnwindSafe(start)).map_err(|_| Unhandled::Panicked)?.map_err(Unhandled::Unreadable)
 }
 
-/// How far a service has got with a call, without waiting.
+/// The result of starting a call: its reply, or the work that remains.
 pub(crate) enum CallProgress<Reply, Rest> {
     Done(Reply),
-    /// This needs a task.
+    /// The remaining work, which needs a task.
     Left(Rest),
 }
 
@@ -362,7 +363,7 @@ fn delimit(encoded: Result<Vec<u8>, String>) -> Result<Bytes, String> {
 
 /// Encodes a handler's error, with its delimiter.
 pub(crate) fn failure_line(reason: &str) -> Bytes {
-    // JSON takes up to six bytes for one.
+    // JSON escapes a byte with up to six bytes.
     let reason = &reason[..reason.floor_char_boundary(REPLY_BYTES_MAX / 8)];
     format!("{}\n", serde_json::json!({ "Err": reason })).into()
 }

@@ -276,7 +276,7 @@ pub(crate) enum Report {
     FellBack(FallbackKind),
     /// A download has failed its digest.
     Corrupt,
-    /// The origin lacks it, and most other keys too.
+    /// The origin lacks the key, and most other keys too.
     Vanished,
     /// The origin has replaced it by something that may not be stored, so an outage would bring the copy back.
     Superseded,
@@ -332,8 +332,8 @@ pub(crate) trait Cluster: Send + Sync {
     /// Completes when the request for `key`, which is not held, counts as failed although it goes on. Cancel safe.
     async fn until_fetch_fails(&self, key: &Key);
 
-    /// Completes when a request that this node starts to relay now is not worth waiting for, because its origin is down. `witness`
-    /// is a key that can be probed in its place. Cancel safe.
+    /// Completes when a request that this node starts to relay now is not worth waiting for, because its origin is
+    /// down. `witness` is a key of that origin, which can be probed in place of the request. Cancel safe.
     async fn until_relay_fails(&self, witness: &Key);
 
     /// Asks the nodes that may be downloading `key` from its origin. Takes at most a second.

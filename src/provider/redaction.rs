@@ -53,9 +53,10 @@ pub(crate) fn redact(text: &str) -> Cow<'_, str> {
     Vec::from_iter(redacted.split(' ').map(redact_url)).join(" ").into()
 }
 
-/// Measures the private part that follows `before` and begins `rest`. Neither kind contains a slash, and a query contains no space.
+/// Returns the length of the private part at the start of `rest`, which follows `before`. Neither a query nor a header
+/// value contains a slash, and a query contains no space.
 ///
-/// The value of a header may contain anything else. So unless its key is in backticks, it takes the words after it along.
+/// A header value may contain anything else. So unless its key is in backticks, the words after it count as private too.
 fn part_length(before: &str, rest: &str) -> usize {
     let component = rest.split('/').next().unwrap_or_default();
     if before.ends_with(QUERY) {
@@ -69,7 +70,7 @@ fn part_length(before: &str, rest: &str) -> usize {
     }
 }
 
-/// Cuts a word that is a URL or its path, as in the event about `PUT /-/pins/KEY`. There, a key is percent-encoded once more.
+/// Redacts a word that is a URL or its path, as in the event about `PUT /-/pins/KEY`. There, a key is percent-encoded once more.
 fn redact_url(word: &str) -> Cow<'_, str> {
     if !word.starts_with('/') && !word.contains("://") {
         return word.into();

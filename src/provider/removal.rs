@@ -14,7 +14,7 @@ pub enum RemovalPolicy {
     },
     /// The copy, which is marked as stale if it is too old.
     Keep,
-    /// As `Refuse` after a denial. A package mirror passes on an absence itself.
+    /// Like `Refuse`, but only after a denial. If the origin lacks the key, a package mirror passes on the 404 itself.
     #[doc(hidden)]
     RefuseDenied,
 }

@@ -38,7 +38,7 @@ pub(crate) type Cancel = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 pub(crate) struct Accepted {
     pub(crate) cancel: Option<Cancel>,
-    /// The task that will handle it, unless that is running.
+    /// The task to spawn for the call, unless the task that will handle it is already running.
     pub(crate) task: Option<DeferredTask>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct ReturnAddress {
     pub(crate) call: u64,
 }
 
-/// The duty to answer one call.
+/// The handle with which a host answers one accepted call.
 pub(crate) struct Responder(Option<ReturnAddress>);
 
 impl ReturnAddress {

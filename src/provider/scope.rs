@@ -98,7 +98,7 @@ pub struct Miss {
 /// A request body that is too long for memory, and is kept elsewhere. It is an extension of its request.
 #[derive(Clone)]
 pub struct Spooled {
-    /// Stands for the body wherever a provider gets that as bytes.
+    /// A shortened form of the body, which providers get wherever they take the body as bytes.
     pub(crate) outline: Bytes,
     pub(crate) whole: Arc<dyn Fn() -> Body + Send + Sync>,
 }

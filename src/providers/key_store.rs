@@ -10,7 +10,7 @@
 //! reader sees half of it. With hashed names, a key never becomes a path, `a` and `a/b` do not conflict, and entries
 //! spread over many directories.
 //!
-//! `held` marks a directory as a store. Without it, files in the other folders are somebody else's, and are never deleted.
+//! The subfolder `held` marks a directory as a store. Without it, files in the other folders are somebody else's, and are never deleted.
 
 use std::{
     ffi::OsStr,
@@ -74,7 +74,7 @@ impl KeyStore {
         if !durable.exists(&root.join("held"))? {
             check_unused(&durable, root)?;
         }
-        // First, so that no crash leaves files of a store without it.
+        // Create `held` first, so that a crash cannot leave a store's files without this marker.
         durable.create_folder(&root.join("held"))?;
         for name in ["tmp", "trash"] {
             let dir = root.join(name);
@@ -260,7 +260,7 @@ impl KeyStore {
     }
 }
 
-/// Fails if a directory that is about to become a store has files that a store would take for its leftovers. Blocks.
+/// Fails if a directory that is about to become a store has foreign files that a store would delete as leftovers. Blocks.
 fn check_unused(durable: &Durable, root: &Path) -> io::Result<()> {
     for folder in SWEPT.map(|name| root.join(name)) {
         let entries = if durable.exists(&folder)? { durable.system().list(&folder)? } else { Vec::new() };
@@ -275,7 +275,7 @@ fn check_unused(durable: &Durable, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Recognizes the names of temporary files and journal segments, which outlast `held` if that is deleted under a node.
+/// Recognizes the names of temporary files and journal segments. They remain if `held` is deleted while a node runs.
 fn is_own_name(name: &OsStr) -> bool {
     let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let parts = name.to_str().and_then(|name| name.split_once('-'));

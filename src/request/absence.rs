@@ -63,7 +63,7 @@ async fn recheck(shared: &Shared, key: &Key, part: Option<String>, check: BoxFut
     routing.validations.rechecks.join_running(&(key.clone(), part, due), run).await;
 }
 
-/// Waits for the next round of `key`, and returns the uptime at which that was due.
+/// Waits until the next recheck of the missing `key` is due, and returns that time as an uptime.
 pub(super) async fn next_round(shared: &Shared, key: &Key) -> Duration {
     let now = shared.context.uptime();
     let due = shared.routing.origins.backoff().schedule_recheck(now, key);

@@ -1,4 +1,5 @@
-//! The direct path of calls to actors and caches. Where there is none, they travel as [messages](super::deliver_to), which can be relayed.
+//! Sends calls to actors and caches over a direct connection. Without one, they travel as
+//! [messages](super::deliver_to), which can be relayed.
 
 use bytes::Bytes;
 

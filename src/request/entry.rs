@@ -99,7 +99,7 @@ pub(crate) async fn route(shared: &Arc<Shared>, key: &Key, request: Request<Body
             let recheck =
                 |max_age| send_once(shared, key, &parts, provider::empty(), Some(Recheck::Expired(max_age))).boxed();
             response = match limit {
-                // A limit that the request states holds for each attempt.
+                // An age limit from the request or from the status of the response applies to each attempt separately.
                 Some(_) => recheck(max_age.saturating_add(waited)).await?,
                 None => Box::pin(retry::as_first_attempt(shared, key, &parts, max_age, waited, recheck)).await?,
             };

@@ -142,7 +142,7 @@ impl<'a> Failover<'a> {
                 // A known change outweighs a failed check.
                 Some(Validated::Stale(_)) if matches!(last, Some(Validated::UpdateFailed(_))) => {}
                 Some(verdict) if !may_be_own_failure(&verdict) => return Some(verdict),
-                // Its check has not failed, so the origin may be working.
+                // The deadline has passed, but the holder's check has not failed, so the origin may be working.
                 None if self.time_left().is_zero() => return Some(Validated::UpdateFailed(Ensured::Pending)),
                 _ if matches!(last, Some(Validated::UpdateFailed(_))) => {}
                 failure => last = failure.or(last),
@@ -195,7 +195,8 @@ impl<'a> Failover<'a> {
         self.validate(NodeFault::Local, vec![node], terms, self.deadline).await
     }
 
-    /// Returns another holder that the origin answers. If it denies all of them, and this node too, their grace period starts.
+    /// Returns another holder whose credentials the origin accepts. If the origin denies all holders and this node, the
+    /// grace period of the `RemovalPolicy` starts.
     pub(crate) async fn try_other_credentials(&self, scope: &Scope, wait: Wait) -> Option<NodeName> {
         let mut others = self.holders();
         others.retain(|node| node != self.lookup.view.load().me());

@@ -40,7 +40,7 @@ use crate::{
     },
 };
 
-/// Ends a check that the origin keeps working on. An update then finds out whether the key has changed.
+/// The time limit of a check while the origin keeps working on it. An update then finds out whether the key has changed.
 pub(super) const WORKING_MAX: Duration = Duration::from_secs(600);
 
 /// Fetches a change that no request waits for any more.
@@ -251,7 +251,7 @@ impl OriginCheck {
             && let Ok(Comparison { validation: Validation::Changed(target), .. }) = &mut checked
             && self.download().await
         {
-            // An update that finds the same bytes in this response has asked the origin nothing, and reports nothing.
+            // Report it here: an update that finds the same bytes in this response has not asked the origin, so it reports nothing.
             shared.routing.origins.report(&shared.lookup, key, OriginAnswer::Present).await;
             if let Ok(Ok(version)) =
                 timeout(shared.context.config.validation_timeout_or_default(), provider.version(key)).await
@@ -262,8 +262,8 @@ impl OriginCheck {
         checked
     }
 
-    /// Returns what a check says about the key's removal. A changed file is back only once its update has succeeded, and a denial
-    /// counts only if all holders get it.
+    /// Returns what a check says about the key's removal. A changed file counts as present again only once its update
+    /// has succeeded. A denial counts only if the origin denies all holders.
     fn answer_in(&self, checked: Checked) -> Option<OriginAnswer> {
         match checked.map(|found| found.validation) {
             Ok(Validation::Unchanged(_)) => Some(OriginAnswer::Present),

@@ -94,8 +94,8 @@ impl RequestPolicy {
         Self { max_age, ..self }
     }
 
-    /// Demands a check of a key that its origin has refused within `max_age`. The copy is from before that, so a failed update must
-    /// not fall back to it.
+    /// Requires a validation, no older than `max_age`, of a key that its origin has removed or denied. The copy
+    /// predates that answer, so a failed update must not fall back to it.
     pub(super) fn with_recheck(self, max_age: Duration) -> Self {
         let max_age = match self.max_age {
             Some((own, ServeStale::Never)) => (own.min(max_age), ServeStale::Never),

@@ -50,7 +50,7 @@ pub(super) async fn relay(
         None => body.collect().await.map_err(|error| Failure::Request(error.to_string()))?.to_bytes(),
     };
     let kept = Request::from_parts(parts, body);
-    // A request that may not be repeated takes only a relay that has a connection.
+    // A request that must not be retried uses only a relay that is connected to the holder.
     let relays =
         if may_repeat { relays(shared, holder).await } else { Vec::from_iter(shared.peers.find_relay(holder).await) };
     for name in relays.into_iter().take(RELAYS_MAX) {

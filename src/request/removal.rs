@@ -31,7 +31,7 @@ pub(super) fn is_kept(shared: &Shared, key: &Key, reason: StaleReason) -> bool {
         && (reason == StaleReason::Deleted || removals::is_removed(&shared.context, &shared.lookup, key))
 }
 
-/// Returns how old the origin's refusal of `key` may be for `request`, or `None` if there is none.
+/// Returns how long `request` may reuse the origin's answer that `key` is removed or denied, or `None` if there is no such answer.
 pub(super) fn max_age(shared: &Shared, key: &Key, request: &Parts) -> Option<Duration> {
     refusal(shared, key)?;
     if absence::is_rechecked(shared, key) {

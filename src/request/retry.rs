@@ -16,7 +16,8 @@ use crate::{
 /// A retry may take this much longer to reach the validating holder than its first attempt did.
 const TRANSIT_SLACK: Duration = Duration::from_millis(250);
 
-/// Runs `validate` with `max_age`, to which a retry adds the time since its first attempt. This attempt has already `waited`.
+/// Runs `validate` with `max_age`, extended by the time that this attempt has `waited`. For a retry, it is extended by
+/// the time since the first attempt instead.
 pub(super) async fn as_first_attempt<'a, T>(
     shared: &Shared,
     key: &Key,

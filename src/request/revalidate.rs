@@ -51,7 +51,7 @@ pub(super) async fn revalidate(
             // A known change outweighs a failed check.
             Ok(Validated::Stale(_)) if unfinished.is_some() => {}
             Ok(validated) => return Some((node, validated)),
-            // Its check may still be waiting for a working origin.
+            // The holder's check may still be waiting for a working origin.
             Err(CallError::Timeout(_)) => unfinished = Some((node, Validated::UpdateFailed(Ensured::Pending))),
             Err(error) => debug!(%key, %node, %error, "holder cannot validate the key"),
         }

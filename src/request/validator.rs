@@ -214,7 +214,7 @@ impl Validator {
         self.provider.scoped(&self.key).is_some() && self.shared.routing.pending_fetches.of(&self.key).await.is_some()
     }
 
-    /// Returns whether the catalog has not taken the key's removal, because it is full or a member is too old.
+    /// Returns whether the key's removal is missing from the catalog, because the catalog is full or a member runs an older release.
     fn is_removal_unrecorded(&self) -> bool {
         self.shared.lookup.policy.removal(&self.key).is_none()
             && matches!(self.provider.removal_policy(&self.key), RemovalPolicy::Refuse { .. })

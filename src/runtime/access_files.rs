@@ -7,7 +7,7 @@ use crate::{
     util::published::Published,
 };
 
-/// One message for each file that is unusable, wholly or in part. Whoever reads the files keeps it current.
+/// One message for each file that is unusable, wholly or in part. The code that reads the files keeps it current.
 pub(crate) type FileProblems = Published<Vec<String>>;
 
 /// The problems of this node's gateways.
@@ -15,7 +15,7 @@ pub(crate) type FileProblems = Published<Vec<String>>;
 pub(crate) struct AccessFiles(Mutex<Vec<Weak<FileProblems>>>);
 
 impl AccessFiles {
-    /// Reports `problems` for as long as they have an owner.
+    /// Reports `problems` until their last `Arc` is dropped.
     #[cfg_attr(not(feature = "gateway"), expect(dead_code, reason = "only a gateway has such files"))]
     pub(crate) fn monitor(&self, problems: &Arc<FileProblems>) {
         let problems = Arc::downgrade(problems);

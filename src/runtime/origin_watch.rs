@@ -28,7 +28,7 @@ pub(crate) const SLOW_ERROR: Duration = Duration::from_secs(5);
 
 /// How often the key of a failed fetch is probed while that fetch still hangs.
 const FETCH_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause between the probes of an isolated key.
+/// The pause between the probes of an *isolated* key: one that has failed here while its origin responds.
 const ISOLATED_PROBE_PAUSE: Duration = Duration::from_secs(5);
 /// How often a silent request tries to raise a suspicion. An earlier one, or a response to another request, may hold it back.
 const SUSPICION_RETRY: Duration = Duration::from_millis(500);
@@ -77,8 +77,8 @@ pub(crate) async fn until_failed(origins: &Origins, subject: &Subject) {
     }
 }
 
-/// Completes when a relayed request that starts now is not worth waiting for, because its origin is down. Its silence has the members
-/// probe `witness`, a key of that origin. Cancel safe.
+/// Completes when a relayed request that starts now is not worth waiting for, because its origin is down. If the
+/// request stalls, the members probe `witness`, a key of that origin. Cancel safe.
 pub(crate) async fn until_relay_fails(routing: &Arc<Routing>, witness: &Key) {
     let origins = &routing.origins;
     let subject = (witness.clone(), Scope::all());
@@ -297,7 +297,8 @@ async fn probe(routing: &Arc<Routing>, subject: &Subject, cause: ProbeCause) {
     }
 }
 
-/// Returns whether the origin has the key. Of a repository, it lists only one reference, unless the listing of a scope has failed.
+/// Returns whether the origin has the key. For a repository it lists only one reference, except that the probe of an
+/// isolated subject repeats the listing that has failed.
 async fn ask(provider: &dyn Provider, (key, scope): &Subject, cause: ProbeCause) -> Result<Option<bool>, UpdateError> {
     let Some(scoped) = provider.scoped(key).filter(|_| cause == ProbeCause::Isolated) else {
         return provider.is_at_origin(key).await;

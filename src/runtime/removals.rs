@@ -20,7 +20,7 @@ use crate::{
     util::{single_flight::SingleFlight, ttl_map::TtlMap},
 };
 
-/// How many repeated answers are remembered, and for how long. Forgetting one costs another check.
+/// The size and the TTL of the cache of origins' "missing" and "denied" answers. A cache miss costs another check.
 const REPEATED_MAX: usize = 65_536;
 const REPEATED_TTL: Duration = Duration::from_hours(24);
 const VERDICTS_MAX: usize = 1_024;
@@ -57,14 +57,14 @@ pub(crate) struct RemovalReports {
     repeated: Mutex<TtlMap<Key, Duration>>,
     /// The running survey of each origin.
     pub(crate) surveys: SingleFlight<String, Option<Verdict>>,
-    /// The last verdict about each origin, with the family of the key that was missing.
+    /// The last survey verdict about each origin, with the family (such as the package) of the key that was missing.
     verdicts: Mutex<TtlMap<String, (Verdict, String)>>,
 }
 
 /// The latest answer about a key, and all who wait until it is recorded.
 pub(crate) struct Report {
     pub(crate) answer: OriginAnswer,
-    /// Dropping them ends the wait.
+    /// Dropping these senders wakes the waiters.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -89,7 +89,7 @@ impl RemovalReports {
     /// Reports what the origin has told this node about its copy of `key`. Returns when all reachable members know it. Cancel safe.
     pub(crate) async fn report(&self, context: &Context, lookup: &Lookup, key: &Key, answer: OriginAnswer) {
         let is_news = if answer == OriginAnswer::Present {
-            // The queue comes first, because a report leaves it only after its record is shown.
+            // Check the queue first: a report leaves it only after its record is visible in `lookup`.
             lock(&self.queue).has(key) || lookup.policy.removal(key).is_some()
         } else {
             lookup.own_claim(key).is_some_and(HolderState::has_it) && removed_with(context, lookup, key).is_none()
@@ -116,7 +116,7 @@ impl RemovalReports {
         recorded
     }
 
-    /// Takes a report about a key that has no running one, so that the answers about a key are recorded in their order.
+    /// Dequeues a report for a key that has none in progress, so that the answers about a key are recorded in order.
     pub(crate) fn start(&self) -> Option<(Key, Report)> {
         let queue = &mut *lock(&self.queue);
         let key = queue.waiting.keys().find(|key| !queue.running.contains(*key))?.clone();

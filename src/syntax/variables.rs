@@ -6,7 +6,7 @@ const PREFIX: &str = "DATAD_";
 /// Variables that others set: a node for its `--exec` program, and Kubernetes for each service.
 const FOREIGN: [&str; 6] =
     ["DATAD_PEER_URL", "DATAD_REASON", "*_SERVICE_HOST", "*_SERVICE_PORT*", "*_PORT_*_TCP*", "*_PORT_*_UDP*"];
-/// A name with no more letters after the prefix is mistyped only if one of them is wrong.
+/// A typo of a known name with at most this many letters after the prefix has an edit distance of 1. Longer names allow 2.
 const SHORT_NAME_LETTERS: usize = 6;
 
 /// Returns the names of the variables in `environment` that have our prefix and a value, and are neither `known` nor set by others.
@@ -21,7 +21,7 @@ pub fn unknown_variables(
     names.iter().filter(is_unknown).cloned().collect()
 }
 
-/// Returns the `known` variable of which `name` is a near miss, such as `DATAD_SEED` for `DATAD_SEEDS`.
+/// Returns the `known` variable of which `name` is probably a typo, such as `DATAD_SEED` for `DATAD_SEEDS`.
 pub(crate) fn mistyped_variable<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
     let distance = |known: &str| strsim::damerau_levenshtein(&name.to_uppercase(), known);
     let typos_max = |known: &str| if known.len() <= PREFIX.len() + SHORT_NAME_LETTERS { 1 } else { 2 };

@@ -6,7 +6,7 @@ use x509_cert::{
     der::{Any, Decode, oid::db::rfc4519::COMMON_NAME},
 };
 
-/// A certificate as its authority has written it, also against the profile of RFC 5280.
+/// A certificate that is parsed leniently, even if it violates the profile of RFC 5280.
 pub(crate) type Certificate = CertificateInner<Raw>;
 
 pub(crate) fn parse(der: &[u8]) -> Option<Certificate> {

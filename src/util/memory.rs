@@ -50,7 +50,7 @@ pub(crate) fn total_bytes() -> usize {
     usize::try_from(*MEMORY_BYTES).unwrap_or(usize::MAX)
 }
 
-/// The right to use memory for a moment. Dropping it gives that back.
+/// A semaphore permit for the short-term use of memory. Dropping it returns the bytes to the budget.
 pub(crate) type Reservation = SemaphorePermit<'static>;
 
 /// Waits until `bytes` are free, in the order of arrival. A caller that needs more than there is runs alone. Cancel safe.

@@ -1,7 +1,7 @@
 //! Timeouts that count only the time in which this process runs.
 //!
-//! They pass in steps, and each step needs a turn of the runtime. So a stall counts as one step, and where tasks wait long for their
-//! turn, the awaited work gets many turns too.
+//! A timeout is a series of short sleeps, and the task has to be scheduled after each. So a stall of the process counts
+//! as only one step. Under a high scheduling latency, the awaited work is still polled many times before the timeout.
 
 use std::time::Duration;
 

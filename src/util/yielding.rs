@@ -1,7 +1,7 @@
 //! A yield that another task's computation cannot prolong.
 //!
-//! tokio keeps a task that has yielded on its thread until that next polls for I/O, and no other thread can steal it. So it would
-//! wait for a handler that computes on that thread, even while all others are idle.
+//! tokio keeps a task that has yielded on its thread until the thread next polls for I/O, and no other thread can steal
+//! it. So the task would wait for a handler that computes on that thread, even while all other threads are idle.
 
 use std::time::Duration;
 

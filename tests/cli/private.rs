@@ -114,7 +114,7 @@ fn the_users_files_in_a_data_folder_stay() {
             fs::write(file, "mine").unwrap();
         }
         let mut serve = program(&["serve", "--name=n1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", source]);
-        // A node that does start ends at once.
+        // If the node starts by mistake, it exits at once, because its stdin is closed.
         serve.arg("--exit-with-stdin").env("DATAD_DATA", data.path()).env("DATAD_CLUSTER_KEY", "0".repeat(64));
         let refused = serve.output().unwrap();
         let complaint = text(&refused.stderr);

@@ -31,7 +31,7 @@ async fn read(cache: &Cache<u64, u64>, clients: &[Client], keys: impl Iterator<I
     reads.for_each_concurrent(16, async |(key, client)| assert_eq!(get(cache, client, key).await, Some(1))).await;
 }
 
-/// Reads new keys until a round of them takes no other calls than one push for each, and the gets of their readers.
+/// Reads new keys until a batch of them causes only one `push` call for each key, besides the `get` calls of their readers.
 async fn until_keys_take_one_push(cache: &Cache<u64, u64>, clients: &[Client]) {
     let next = AtomicU64::new(1_000_000);
     eventually("a cold key takes one push", || async {

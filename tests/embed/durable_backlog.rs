@@ -267,7 +267,7 @@ async fn only_the_messages_with_a_permit_load_their_states() {
     let client = &cluster.client(0);
     send(client, 0, 0..200, hang()).await;
     await_hanging(&probe, 4).await;
-    // A call takes longer than a load, so the deliveries have had their turn.
+    // A call takes longer than loading a state, so the deliveries have had time to run after these calls.
     for _ in 0..20 {
         ask(client, SENDER, Count).await;
     }

@@ -149,7 +149,7 @@ async fn a_jump_of_the_clock_replays_no_ticks() {
     let builder = Node::from_env().unwrap().configure(|config| config.listen = ([127, 0, 0, 1], 0).into());
     let node = builder.durable::<Job>(MemoryStore::default()).start().await.unwrap();
     let job = Job::at(&node.client(), &1);
-    // A replay would take hours.
+    // Replaying every periodic tick of this jump would take hours.
     let jump = DAY * 365;
     for runs in 1..=2 {
         job.run_unless_pending(jump).await.unwrap();

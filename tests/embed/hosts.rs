@@ -156,7 +156,7 @@ async fn calls_beyond_the_limit_are_refused_until_others_are_cancelled() {
         .await
         .unwrap();
     let mut listeners = listen(&caller, &room, 200_000).await;
-    // Each actor has a reserve beyond the limit.
+    // Beyond the node's limit of waiting calls, each actor has a reserve.
     listeners.extend((0..256).map(|_| ask(caller.clone(), 99, Request::Listen)));
     eventually("the reserve is full", || async { room.listening.load(SeqCst) == listeners.len() }).await;
     let error = ask(caller.clone(), 99, Request::Post).await.unwrap_err();

@@ -134,7 +134,7 @@ async fn an_expired_result_is_loaded_once_survives_an_error_and_follows_a_deleti
     *row.lock().unwrap() = (Err(UpdateError::NotFound), 0);
     assert!(matches!(fetch(client, "row").await, Err(RouteError::NotFound { .. })));
     *row.lock().unwrap() = (Ok("new".into()), 0);
-    // The absence has to grow old.
+    // Wait until the cached "not found" has expired.
     tokio::time::sleep(ABSENCE).await;
     join_all((0..10).map(|n| async move {
         tokio::time::sleep(Duration::from_millis(10 * n)).await;

@@ -1,4 +1,5 @@
-//! The parts of a node that many threads use without a lock, or with several short ones, on a scheduler that switches threads where it may do harm.
+//! Tests the parts of a node that many threads use without a lock, or with several short ones, on a scheduler that
+//! switches threads where it may do harm.
 //!
 //! These are the node's own source files. They import atomics from `std`, snapshots from `arc_swap` and maps from `papaya`;
 //! here all three names mean this crate, whose `model` offers the same operations with a possible switch before and after
@@ -218,7 +219,7 @@ impl Actor {
         actor
     }
 
-    /// Makes a call, and works if it has to.
+    /// Enqueues a call on a new thread, which becomes the worker if the mailbox needs one.
     fn call(self: &Arc<Self>, call: u8) -> thread::JoinHandle<()> {
         let actor = self.clone();
         thread::spawn(move || {

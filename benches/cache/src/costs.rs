@@ -15,7 +15,7 @@ use crate::{
     systems::{self, Reader},
 };
 
-/// By then, the members have compared and repaired all their caches.
+/// How long the members need to compare and repair all their caches.
 const AFTERMATH: Duration = Duration::from_secs(3);
 
 pub async fn compare_hits(keys: &[String]) -> Result<()> {

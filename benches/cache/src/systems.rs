@@ -46,7 +46,7 @@ pub trait Reader: Clone + Send + 'static {
     #[expect(clippy::ptr_arg, reason = "the caches' key type is String")]
     fn read(&mut self, key: &String) -> impl Future<Output = Result<Arc<String>>> + Send;
 
-    /// A system without a call for that reads the keys concurrently.
+    /// Reads several keys. The default, for systems without a batch call, reads them concurrently.
     fn read_many(&mut self, keys: &[String]) -> impl Future<Output = Result<Vec<Arc<String>>>> + Send {
         try_join_all(keys.iter().map(|key| {
             let mut reader = self.clone();

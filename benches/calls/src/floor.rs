@@ -24,7 +24,7 @@ use tokio::{
 use crate::{Load, Way, answer_at};
 
 const SERVER_NAME: &str = "floor";
-/// As a node has them on loopback.
+/// The size of the datagrams that a node sends on loopback.
 const DATAGRAM_BYTES_MAX: u16 = 6_500;
 const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 const READ_BYTES: usize = 256 << 10;

@@ -79,7 +79,7 @@ struct Item {
     price: f64,
 }
 
-/// Sends a load to the actor with this number, and returns its reply.
+/// Sends a payload to the actor with this number, and returns its reply.
 type Call = Arc<dyn Fn(usize, Load) -> BoxFuture<'static, anyhow::Result<Load>> + Send + Sync>;
 
 /// A system under test, with its name in the table.

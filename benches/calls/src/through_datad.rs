@@ -13,7 +13,7 @@ use crate::{Form, Item, LARGE_BYTES, Load, Way, answer_at, items};
 
 static LARGE_ITEMS: LazyLock<Vec<Item>> = LazyLock::new(|| items(LARGE_BYTES));
 
-/// Writes a type that counts its calls and echoes their loads, and a function that returns the way to it.
+/// Defines an actor type that counts its calls and echoes their payloads, and a function that returns the `Way` to call it.
 macro_rules! echo {
     ($kind:ident, $type:ident, $name:literal, $way:ident) => {
         #[derive(Default, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ pub(crate) struct Turn {
     pub(crate) longest: Duration,
 }
 
-/// Runs `at_once` callers in a closed loop. Each goes through all actors, from another start.
+/// Runs `at_once` callers in a closed loop. Each cycles through all actors, starting at a different one.
 pub(crate) async fn take(way: &Way, load: &Load, at_once: usize, time: Duration) -> anyhow::Result<Turn> {
     let begin = Instant::now();
     let callers = (0..at_once).map(|number| {

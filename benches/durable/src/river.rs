@@ -38,7 +38,7 @@ struct Deposit {
 
 enum System {
     Ours(Client),
-    /// With the number of jobs that have not completed.
+    /// The channel counts the jobs that have not completed.
     River(riverqueue::Client, watch::Sender<u64>),
 }
 

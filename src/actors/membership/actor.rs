@@ -44,7 +44,7 @@ use crate::{
 const GONE_TICKS: u32 = 5;
 /// Rounds of gossip in which a goodbye can spread.
 const GOODBYE_ROUNDS: u32 = 2;
-/// chitchat makes up for all rounds that it has missed. Beyond this number, that is prevented.
+/// After a pause, chitchat runs all missed gossip rounds in a burst. If it has missed more than this, they are skipped.
 const MISSED_ROUNDS_MAX: u32 = 500;
 /// The gossip key of a late node's grace period, in seconds. A node that has never been late does not set it.
 const GRACE_KEY: &str = "grace";
@@ -232,7 +232,7 @@ impl State {
         let successor = spawn_chitchat(config, Vec::new(), &self.transport).await?;
         let mut state = self.chitchat.chitchat().lock_owned().await;
         std::mem::swap(&mut *state, &mut *successor.chitchat().lock().await);
-        // The former task would answer from the empty state, so that stays locked until the task has ended.
+        // The former task now has the empty state and would answer from it, so keep the lock until that task has ended.
         let former = std::mem::replace(&mut self.chitchat, successor);
         former.abort();
         let _ = former.shutdown().await;
@@ -332,8 +332,8 @@ impl State {
         });
     }
 
-    /// Runs `work` under chitchat's lock, without queueing for that. Two tasks that queue hand it back and forth, and on a busy node
-    /// chitchat would get to one message in each turn.
+    /// Runs `work` under chitchat's lock, which it polls with `try_lock`. Two tasks that queue for the lock hand it
+    /// back and forth, so on a busy node chitchat would handle only one message each time it is scheduled.
     async fn with_chitchat<T>(&self, work: impl FnOnce(&mut Chitchat) -> T) -> T {
         let chitchat = self.chitchat.chitchat();
         loop {

@@ -53,7 +53,7 @@ impl SharedIdentities {
     }
 }
 
-/// Opens sockets for chitchat. They have the same state, so each begins to work when the one before it has been dropped.
+/// Opens sockets for chitchat. They share one state, so a new socket only starts working when the previous one has been dropped.
 pub(super) struct QuicTransport(Arc<Mutex<QuicSocket>>);
 
 impl QuicTransport {

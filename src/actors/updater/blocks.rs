@@ -71,7 +71,7 @@ async fn call_provider(
     match stale.map(|label| StaleReason::from_label(label.as_bytes())) {
         None => result,
         Some(StaleReason::Deleted) => {
-            // The upstream tier still serves it, so this one records no removal.
+            // The upstream tier still serves the key, so this tier records no removal.
             let _ = context.decided_locally.set(());
             Err(UpdateError::NotFound)
         }

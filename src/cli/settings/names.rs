@@ -7,7 +7,8 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 
-/// Names of 0.7.0, each with the one that replaces it. They are errors, because ignoring `DATAD_GIT_ALLOW` would open a node.
+/// The names that release 0.7.0 used, each with its replacement. Using one is an error, because silently ignoring
+/// `DATAD_GIT_ALLOW` would leave a node without its allow list.
 const REMOVED: [(&str, &str); 12] = [
     ("auth-kept", "auth-cache-ttl"),
     ("auth-offline", "auth-stale-ttl"),

@@ -42,7 +42,8 @@ pub(super) struct DenyParams {
 #[serde(untagged)]
 enum Entry {
     Rule(api::DenyRule),
-    /// A lower tier that sees only some rules also gets the patterns that it may read. It keeps the rules beyond those.
+    /// A pattern that the client may read. It is sent to a lower tier that sees only some rules, so that the tier keeps
+    /// its stored rules outside these patterns.
     Readable {
         pattern: Key,
         readable: bool,
@@ -98,7 +99,7 @@ fn files_of_folder(state: &State, rule: &Key) -> Option<Key> {
 /// Returns whether `origin` lets the client read a repository that `rule` denies.
 ///
 /// # Errors
-/// The origin cannot tell, or rejects the credential. A lower tier would take a shorter list for removed rules.
+/// The origin cannot tell, or rejects the credential. Omitting the rule instead would make a lower tier conclude that it was removed.
 async fn is_readable_at(
     origin: Option<&OriginAuthorizer>,
     state: &State,

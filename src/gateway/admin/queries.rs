@@ -202,7 +202,8 @@ async fn visible_keys(
     limit: usize,
 ) -> Vec<Key> {
     let mut found = Vec::new();
-    // The keys behind one redacted entry are adjacent. A page that ends with it is continued from their start.
+    // The keys that are redacted to the same entry are adjacent. If the previous page ended with that entry, continue
+    // from their common prefix, and skip the entry.
     let mut previous = after.clone().map(|after| listed_as(principal, after));
     let after = after.and_then(|after| Key::new(visible_start(principal, after.as_str())).ok());
     for prefix in principal.visible_prefixes(prefix) {

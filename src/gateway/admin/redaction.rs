@@ -1,7 +1,8 @@
 //! Keeps the [private parts of keys](crate::provider::redaction) from everyone but the admin.
 //!
-//! Keys also stand in events, findings and errors, which other members may have worded. So whole documents are redacted as they
-//! leave, and no endpoint can forget it. Searches must not see those parts either, or a client could find one letter by letter.
+//! Keys also appear in events, findings and errors, whose text may come from other members. So whole responses are
+//! redacted on their way out, and no endpoint can forget to. Searches must not match the private parts either, or a
+//! client could guess one letter by letter.
 
 use axum::{
     Extension,
@@ -72,7 +73,7 @@ pub(super) fn visible_start<'t>(principal: &Principal, text: &'t str) -> &'t str
     private_start(text).filter(|_| !principal.is_admin()).map_or(text, |start| &text[..start])
 }
 
-/// Returns the entry for `key` in a list of keys. All keys that differ only from a hidden part on have the same one.
+/// Returns the entry for `key` in a list of keys. Keys that are equal up to their first hidden part get the same entry.
 pub(super) fn listed_as(principal: &Principal, key: Key) -> Key {
     match private_start(key.as_str()).filter(|_| !principal.is_admin()) {
         // An empty part at the very end of the longest key hides nothing.

@@ -2,7 +2,7 @@
 //!
 //! The set is fetched at intervals, so that withdrawn keys stop working, and when a token suggests a rotation, so that
 //! new keys work at once. Any client can send such a token, so those fetches are rate limited. A failed fetch keeps the
-//! last good keys, but an empty set is the issuer's answer.
+//! last good keys, but an empty set is a valid answer and replaces them.
 
 use std::{
     fmt, io,

@@ -175,7 +175,7 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    /// Reads what is usable of each file, and adds an error for each file that is not so in full.
+    /// Reads the valid parts of each file, and adds an error for each file that is unreadable or partly invalid.
     fn read(
         files: &RightsFiles,
         jwt: Option<&JwtConfig>,
@@ -196,7 +196,7 @@ impl Policy {
                 Err(error) => errors.push(file_error(file, error)),
             }
         }
-        // Files with errors are read again and again.
+        // Warn only if there are no errors: files with errors are reread at every poll, which would repeat the warnings.
         if let Some(file) = files.rules.as_ref().filter(|_| errors.is_empty()) {
             for warning in policy.rules.warnings() {
                 warn!("{}:{warning}", file.display());

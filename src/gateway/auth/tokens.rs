@@ -20,7 +20,7 @@ type Hash = [u8; 32];
 pub(super) struct Tokens(HashMap<Hash, Arc<Subject>>);
 
 impl Tokens {
-    /// Returns the tokens of the valid lines, and the errors of the others. A token with two names is nobody's.
+    /// Returns the tokens of the valid lines, and the errors of the others. A token that is listed under two names is valid for neither.
     pub(super) fn parse_valid_lines(text: &str) -> (Self, Vec<ParseError>) {
         let mut tokens = HashMap::<Hash, Arc<Subject>>::new();
         let mut ambiguous = Vec::new();

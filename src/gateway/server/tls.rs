@@ -122,8 +122,8 @@ impl Certificate {
     }
 }
 
-/// Reads the files. The gateway's own certificate and its clients' CAs are independent, so that an error in one keeps no
-/// removed CA trusted.
+/// Reads the files. The gateway's own certificate and its clients' CAs are loaded independently, so that an invalid
+/// certificate cannot keep a removed CA trusted.
 fn config(
     chain: &Path,
     key: &Path,
@@ -180,7 +180,7 @@ fn read_authorities(file: &Path, errors: &mut Vec<io::Error>) -> Vec<Certificate
     };
     let mut authorities = Vec::new();
     let mut damage = None;
-    // Each by itself, because the parser stops at the first error.
+    // Parse each PEM section separately, because the parser stops at the first error.
     for section in pem.split(&format!("\n{BEGIN}")).skip(1) {
         match CertificateDer::from_pem_slice(format!("{BEGIN}{section}").as_bytes()) {
             Ok(certificate) if RootCertStore::empty().add(certificate.clone()).is_ok() => authorities.push(certificate),
@@ -201,7 +201,7 @@ fn client_verifier(
     roots.add_parsable_certificates(authorities);
     let subjects = roots.subjects();
     if roots.is_empty() {
-        // rustls demands a CA. One without a key verifies no signature.
+        // rustls requires at least one CA. This placeholder has no key, so it verifies no signature.
         let nothing = Der::from_slice(&[]);
         roots.roots.push(TrustAnchor {
             subject: nothing.clone(),

@@ -299,7 +299,7 @@ pub(crate) struct SpacePage {
     pub(crate) next: Option<Key>,
 }
 
-/// The terms of a [`DrainCounted`].
+/// The arguments of a [`DrainCounted`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DrainUntil {
     pub(crate) force: bool,
@@ -336,7 +336,7 @@ pub(crate) struct LoopCheck {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EnsureFor {
     pub(crate) call: Ensure,
-    /// Whether the node asks the origin even if it remembers that the origin did not give the key.
+    /// Whether the node bypasses its negative cache, and asks the origin even about a key that it recently failed to get.
     pub(crate) is_create: bool,
     pub(crate) demand: Demand,
     /// Whether to reply as soon as the running update can be read.
@@ -462,8 +462,7 @@ pub(crate) struct SmallExport {
     pub(crate) body: bytes::Bytes,
 }
 
-/// The content of a variant that no node sends. bincode numbers variants by position, so deleting one would turn each later one into
-/// another.
+/// The payload of an enum variant that no node sends. bincode numbers variants by position, so deleting one would renumber all later ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unused {}
 

@@ -54,7 +54,7 @@ pub(crate) enum HelloRefusal {
     /// Too many connections from that name.
     #[error("too many connections")]
     TooMany,
-    /// An older start of a node that has started again since. With the known incarnation, the dialler can take a later one.
+    /// A newer incarnation of the dialling node is known. The error includes it, so that the dialler can choose a higher one.
     #[error("incarnation {incarnation} of {name} is known, which is newer")]
     Outdated { name: NodeName, incarnation: u64 },
 }

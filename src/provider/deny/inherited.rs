@@ -26,7 +26,7 @@ pub(crate) struct UpstreamRule {
     pub(crate) reason: String,
 }
 
-/// What an upstream tier has shown, in the keys of this cluster.
+/// The deny list that an upstream tier has returned, translated to the keys of this cluster.
 #[derive(Debug, Default)]
 pub(crate) struct UpstreamRules {
     pub(crate) rules: Vec<UpstreamRule>,
@@ -35,8 +35,8 @@ pub(crate) struct UpstreamRules {
 }
 
 impl UpstreamRules {
-    /// Returns whether the upstream would show a rule with this pattern, so that its absence means its removal. `kind` is that of its
-    /// mirror, or empty.
+    /// Returns whether the upstream would list a rule with this pattern for this tier. If so, a rule that is missing
+    /// from the list has been removed. `kind` is the kind of the pattern's mirror, or empty.
     pub(crate) fn would_show(&self, pattern: &Key, kind: &str) -> bool {
         self.readable.as_ref().is_none_or(|all| all.iter().any(|readable| concerns(pattern.as_str(), readable, kind)))
     }
@@ -65,7 +65,7 @@ pub(crate) fn marker_key(prefix: &str) -> Option<Key> {
     record_key(prefix, "")
 }
 
-/// Ends a pattern that does not fit with a wildcard, because denying too much is the lesser harm.
+/// Builds the key of a record. A pattern that is too long is truncated and ends with `*`, because denying too much is the lesser harm.
 fn record_key(prefix: &str, rest: &str) -> Option<Key> {
     let mut text = [NAMESPACE, prefix, SEPARATOR, rest].concat();
     if text.len() > KEY_BYTES_MAX {
@@ -96,7 +96,7 @@ pub(super) fn is_taken_over(prefix: &str, name: &str, prefixes: &[String]) -> bo
     prefixes.iter().any(|other| other.len() > prefix.len() && name.starts_with(other))
 }
 
-/// Returns the keys to write so that `stored` becomes `wanted`, by their reason. `None` removes them, and comes last.
+/// Returns the writes that turn `stored` into `wanted`, grouped by reason. The group `None` has the keys to remove, and comes last.
 pub(crate) fn changes(stored: &Records, wanted: &Records) -> Vec<(Option<Arc<str>>, Vec<Key>)> {
     let mut groups: BTreeMap<Option<Arc<str>>, Vec<Key>> = BTreeMap::new();
     for (key, reason) in wanted.iter().filter(|(key, reason)| stored.get(*key) != Some(*reason)) {

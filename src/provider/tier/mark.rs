@@ -58,7 +58,7 @@ pub(crate) fn is_marked(response: &HeaderMap) -> bool {
 /// Returns the cause that an upstream tier has stated for an error.
 pub(crate) fn stated_cause(response: &HeaderMap) -> Option<FailureCause> {
     let reason = response.get(REASON).filter(|_| is_marked(response))?.to_str().ok()?;
-    // It names a key, and becomes the error of other clients too if it pauses the whole origin.
+    // The reason names a key, and other clients get it as their error too if it pauses the whole origin.
     let reason = redact(&decode_header(reason)).into_owned();
     Some(FailureCause { reason, is_relayed: response.contains_key(RELAYED) })
 }

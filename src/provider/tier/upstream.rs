@@ -6,11 +6,11 @@ use async_trait::async_trait;
 
 use crate::provider::{UpdateError, deny::inherited::UpstreamRules};
 
-/// What a host is.
+/// Whether a host is an upstream tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostKind {
     Tier,
-    /// A real origin.
+    /// Any server that is not a tier.
     Plain,
 }
 
@@ -20,13 +20,13 @@ pub(crate) trait HttpOrigin: Send + Sync {
     /// Identifies its URL.
     fn fingerprint(&self) -> String;
 
-    /// Returns what its latest response to this node has shown.
+    /// Returns whether it is a tier, according to its latest response to this node.
     fn kind(&self) -> Option<HostKind>;
 
     /// Completes when it has responded as a tier. Cancel safe.
     async fn until_tier(&self);
 
-    /// Finds out what it is, by one anonymous HEAD request.
+    /// Finds out whether it is a tier, by one anonymous HEAD request.
     async fn probe(&self) -> Result<HostKind, UpdateError>;
 
     /// Fetches its deny rules. [`UpdateError::NotFound`] means that it has no such list.
@@ -87,11 +87,11 @@ pub(crate) enum PollStep {
     Clear,
 }
 
-/// Decides by what the origin is known to be. `has_unexplained_copies` is set if the node has had its keys since before it started:
-/// they may have come from a tier before there were markers, and no request may ever show that.
+/// Decides the next step by whether the origin is known to be a tier. `has_unexplained_copies` is set if the node already held keys of
+/// this origin at startup. They may have come from a tier before releases wrote markers, and no later request may reveal that.
 pub(crate) fn poll_step(kind: Option<HostKind>, marker: Marker, has_unexplained_copies: bool) -> PollStep {
     match (kind, marker) {
-        // An unmarked response may be the maintenance page of a proxy.
+        // Trust the marker even after a response that is not a tier's: that may be the maintenance page of a proxy.
         (Some(HostKind::Tier), _) | (_, Marker::Current) => PollStep::Fetch,
         (Some(HostKind::Plain), Marker::Foreign) => PollStep::Clear,
         (None, Marker::Foreign) => PollStep::Probe,

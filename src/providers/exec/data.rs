@@ -112,7 +112,7 @@ async fn leaves_folder(folder: &Path, uri: Uri) -> io::Result<bool> {
         let names = Path::new(&*path).components().filter(|name| matches!(name, Component::Normal(_)));
         match folder.join(PathBuf::from_iter(names)).canonicalize() {
             Ok(target) => Ok(!target.starts_with(&folder) && !target.starts_with(folder.canonicalize()?)),
-            // Then it cannot be opened either.
+            // A path that cannot be resolved cannot be opened either.
             Err(_) => Ok(false),
         }
     })

@@ -36,7 +36,7 @@ pub(super) struct FreshnessPolicy {
 impl FreshnessPolicy {
     pub(super) fn of(&self, key: &Key, request: &Parts, body: &[u8]) -> Freshness {
         let is_command = request.method == Method::POST && is_upload_pack(request);
-        // Nothing is known of a long request without an outline, so the mirror has to be current for it.
+        // An empty body is a long request that could not be summarized (see `protocol::outline`), so the mirror has to be current for it.
         let is_checked_fetch = is_command && (body.is_empty() || checked_scope(request, body).is_some());
         if is_checked_fetch || is_listing(request, body) {
             return Freshness::MaxAge(self.max_age(key), self.stale_policy(request));
@@ -53,8 +53,8 @@ impl FreshnessPolicy {
         Freshness::MaxAge(self.max_age(key), StalePolicy::Serve)
     }
 
-    /// git cannot show that a listing is stale, and a clone's request looks like that of a pull, which would drop pushed commits.
-    /// git uses a bundle only for its objects.
+    /// Refuses stale listings unless they are accepted explicitly. git cannot show that a listing is stale, and a clone's request looks
+    /// like that of a pull, which would drop pushed commits. A bundle may be stale, because git uses only its objects.
     fn stale_policy(&self, request: &Parts) -> StalePolicy {
         let is_accepted = self.serves_stale.load(Ordering::Relaxed)
             || request.headers.contains_key(ACCEPTS_STALE)
@@ -82,7 +82,7 @@ pub(super) fn is_listing(request: &Parts, body: &[u8]) -> bool {
     match path::classify(&request.method, request.uri.path(), request.uri.query()) {
         // In version 2, this only lists capabilities.
         GitRequest::Advertisement => !speaks_version_2(request),
-        // A long request without an outline may be a listing.
+        // A long request that could not be summarized has an empty body here, and may be a listing.
         GitRequest::UploadPack if speaks_version_2(request) => {
             Command::name_in(request, body).is_none_or(|name| name == "ls-refs")
         }

@@ -35,7 +35,7 @@ use crate::{
 /// How long a filtered fetch waits for a download into the mirror. Most pushes arrive within this time. The relay would send all
 /// commits and trees again, but none of the large files of a push.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
-/// Of the wants that no listing has shown, a [`Miss`] names only these. They are not fetched together, so more would only take memory.
+/// The most wants that a [`Miss`] names of those that no listing has shown. They are not fetched together, so more would only take memory.
 const UNLISTED_PARTS_MAX: usize = 1_000;
 
 #[async_trait]

@@ -8,10 +8,10 @@ use std::{
 use http::HeaderValue;
 use tokio::{sync::Notify, time::Instant};
 
-/// What the client of a waiting request has got, and may get.
+/// Whether the response to a waiting request may begin, or has begun, with padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Its format or its protocol allows no early byte.
+    /// The format of the index or the client's request does not allow padding.
     Unpadded,
     MayBegin,
     Begun,
@@ -28,7 +28,7 @@ pub(super) struct DownloadWatch {
 
 #[derive(Default)]
 pub(super) struct Seen {
-    /// That of the first index which the request reads. Further ones only add publication times.
+    /// The content type of the first index that the request reads. Further indexes only add publication times.
     pub(super) content_type: Option<HeaderValue>,
     /// How long the download had run when the request arrived.
     pub(super) head_start: Duration,

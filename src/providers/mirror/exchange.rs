@@ -87,7 +87,7 @@ pub(super) struct Exchange<'a> {
     pub(super) silence: &'a CancellationToken,
     /// The headers of the tag or branch whose target lacks the requested file.
     pub(super) absent_from: &'a OnceLock<HeaderMap>,
-    /// Is present if the client waits for as long as its index arrives.
+    /// Present if the client is [kept waiting](super::keep_alive) while its index is being downloaded.
     pub(super) watch: Option<&'a DownloadWatch>,
 }
 

@@ -15,8 +15,8 @@
 //! Invariants:
 //! - What follows the spaces is the body of an ordinary response, under the deny rules of that moment.
 //! - A response that has begun cannot be marked as stale or become an error, so it is aborted instead. The retry gets the held index.
-//! - A silent origin begins no response, so its clients get the held index with their first attempt.
-//! - A request that is queued behind other downloads waits while those make progress. It begins no response: the index may not exist.
+//! - Padding starts only while the origin sends bytes. If it is silent, clients get the held index with their first attempt.
+//! - A request that is queued behind other downloads waits while those make progress. It gets no padding: the index may not exist.
 //!
 //! A lower tier is a client like any other. It sees a slow download, and so keeps its own clients waiting.
 
@@ -52,10 +52,10 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A download that has been idle for this long has failed, by the rule of the circuit breaker.
 const IDLE_MAX: Duration = Duration::from_secs(20);
-/// One byte would not do: cargo gives up below 10 bytes a second, and other users of libcurl set higher limits.
+/// Sent once per interval. One byte would not do: cargo gives up below 10 bytes a second, and other users of libcurl set higher limits.
 static PADDING: [u8; 1 << 10] = [b' '; 1 << 10];
 
-/// What decides about a request that waits for a download.
+/// The inputs of [`decide`] for a request that waits for a download.
 #[derive(Debug, Clone, Copy)]
 struct Facts {
     stage: Stage,
@@ -75,7 +75,7 @@ enum Step {
     /// The request may outlast its timeout.
     Extend,
     Begin,
-    /// The previous download has broken off, and its responses with it. This one may end the same way.
+    /// Serve the held copy: the previous download has failed, which aborted its responses, and this one may end the same way.
     ServeHeld,
     /// A download has stalled or broken off during this request, which gets no more time.
     GiveUp,
@@ -122,7 +122,8 @@ impl MirrorFrontend {
         }
     }
 
-    /// Repeats a request for as long as only the download's duration makes it fail, or the deny rules change during an attempt.
+    /// Sends a request, and retries it if it has timed out while its download was making progress. Once the response
+    /// has begun, it also retries if the deny rules have changed during the attempt.
     async fn wait(&self, key: &Key, request: &mut Parts, arrived: Instant, stage: Stage) -> Ended {
         let rules = || self.engine.site.cluster().map(|cluster| cluster.deny_rules()).unwrap_or_default();
         loop {
@@ -148,7 +149,7 @@ impl MirrorFrontend {
         debug!(%key, "responding while the index is still arriving");
         let mut headers = HeaderMap::new();
         headers.extend(seen.content_type.clone().map(|value| (header::CONTENT_TYPE, value)));
-        // Neither its tag nor its lifetime is known yet.
+        // Neither its `ETag` nor its lifetime is known yet.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         // Otherwise nginx would hold back the padding.
         headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -236,7 +237,7 @@ impl Exchange<'_> {
             waited: watch.arrived.elapsed(),
             since_query,
             has_last_answer: is_held && !self.refuses_stale(),
-            // For a held key, it ends with the origin's headers.
+            // For a held key, the validation timeout no longer applies once the origin's headers have arrived.
             timeout: (origin.has_timeout && !is_held).then_some(origin.validation_timeout),
         }
     }
@@ -250,15 +251,15 @@ impl Exchange<'_> {
     }
 }
 
-/// An HTTP/1.0 client would take an aborted response for a complete one. A prefetch relies on `Cache-Status`, and a precondition
-/// on the status.
+/// Returns whether the response may begin before the index is complete. An HTTP/1.0 client would take an aborted
+/// response for a complete one. A prefetch relies on `Cache-Status`, and an `If-Match` request on the status code.
 fn accepts_early_response(request: &Parts) -> bool {
     request.version >= Version::HTTP_11
         && !request.headers.contains_key(SEC_PURPOSE)
         && !request.headers.contains_key(header::IF_MATCH)
 }
 
-/// Makes a request accept what it would have accepted on its arrival, and ask for the content in any case.
+/// Prepares a retry: it accepts whatever was fresh when the request `arrived`, and is unconditional, so that it gets a body.
 fn prepare_repetition(request: &mut Parts, arrived: Instant) {
     request.extensions.insert(Waited(arrived));
     for name in [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE] {
@@ -291,7 +292,7 @@ fn continuation(reply: Reply, content_type: Option<&HeaderValue>, is_tier: bool)
     Ok(content)
 }
 
-/// Sends padding until `rest` is ready, and then that.
+/// Sends padding until `rest` is ready, and then its body.
 fn padded(rest: BoxFuture<'static, Result<Body, BodyError>>) -> Body {
     let padding = || stream::iter([Ok(Bytes::from_static(&PADDING))]);
     let parts = stream::try_unfold(Some(rest), move |rest| async move {

@@ -241,7 +241,8 @@ impl Provider for Mirror {
         self.engine.site.name().to_owned()
     }
 
-    /// A mirror without a name serves plain files, whose last copies go only if the origin is known to have or to have deleted them.
+    /// A mirror without a name serves plain files. Their last copy is evicted only if the origin is known to have the
+    /// file, or to have deleted it.
     fn is_disposable(&self, key: &Key) -> bool {
         !self.engine.site.prefix.is_empty() && !self.engine.keeps_deleted(&self.file_of(key))
     }

@@ -37,7 +37,7 @@ pub(super) enum Parser {
 impl Parser {
     fn bytes_max(self) -> usize {
         match self {
-            // Parsing a larger one would end the process.
+            // Parsing a larger text would exhaust the process's memory.
             Self::Text(_) => BYTES_MAX.min(memory::total_bytes() / PARSE_FACTOR),
             Self::Binary { bytes_max, .. } => bytes_max,
         }

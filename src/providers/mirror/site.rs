@@ -166,7 +166,7 @@ impl Site {
     /// Checks the held variants of an index that has just changed, in the background. Otherwise an outage could give their clients a
     /// release whose withdrawal the cluster has seen.
     pub(super) fn check_other_variants(&self, changed: &Key) {
-        /// The variant that has caused the change of this one needs no further check.
+        /// The maximum age for these checks. It skips a variant that was just checked, such as the one that has triggered this change.
         const JUST_CHECKED: Lifetime = Lifetime::Fixed(Duration::from_secs(1));
         let Some(cluster) = self.cluster() else { return };
         let changed = changed.clone();

@@ -26,13 +26,13 @@ use crate::{
     util::memory::{self, Reservation},
 };
 
-/// Up to this size, metadata stays in memory and needs no reservation. Its slot in the small lane accounts for it.
+/// Up to this size, metadata stays in memory and needs no reservation. The limited slots of the small lane bound that memory.
 const SMALL_BYTES: usize = 1 << 20;
 /// Parsing holds the text, its rewritten form, and the links or releases.
 pub(super) const PARSE_FACTOR: usize = 3;
 /// Bounds the CPU time that one mirror spends on parsing.
 const PARSERS_MAX: usize = 2;
-/// How often a download that waits for its turn reports progress.
+/// How often a download that waits to be parsed reports progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Spools and parses the metadata of one mirror. Clones share their state.

@@ -194,7 +194,8 @@ impl OriginHttp {
         Ok(response.map(|content| clock.clone().time_body(content)))
     }
 
-    /// Repeats a silent request on a connection of its own. Returns no refusal that the repetition itself may have caused.
+    /// Sends the hedged attempt of a stalled request, on a connection of its own. Discards an error status that the
+    /// extra request may have caused, such as 429.
     async fn transmit_again(&self, url: &Url, silent: &Request<Bytes>) -> Option<Response<Body>> {
         let mut request = silent.clone();
         request.extensions_mut().insert(Bulk);

@@ -14,8 +14,8 @@
 //! | a body | [`next_chunk`], [`stream`] | the rest of the same bytes |
 //! | a git transfer into a folder | [`transfer`] | the same transfer into another folder |
 //!
-//! Only a call that [allows it](OriginCall::hedged) gets a second attempt, and that attempt gets none. It has a clock of its own, so
-//! it ends no failure unless it gets further than the first.
+//! Only a call that [allows it](OriginCall::hedged) gets a second attempt, and that attempt is never hedged itself. It has its own
+//! [`SilenceClock`], so its bytes do not count as a recovery of the origin unless it gets further than the first.
 //!
 //! If the second attempt finds that the origin has replaced the content, the body fails as [`replaced`] at once. New clients would
 //! otherwise join a download that is both stalled and outdated.
@@ -67,7 +67,7 @@ pub(crate) trait Delivered: Default + Send + 'static {
     fn add(&mut self, chunk: &[u8]);
 }
 
-/// Returns the result of `first`, or that of `second` if `first` is silent for too long. Both are silent until they end.
+/// Returns the result of `first`, or that of `second` if `first` takes too long. Neither reports progress before it completes.
 pub(crate) async fn request<T, E>(
     mut first: impl Future<Output = Result<T, E>> + Unpin,
     second: impl Future<Output = Option<T>>,
@@ -78,7 +78,7 @@ pub(crate) async fn request<T, E>(
     Box::pin(race(first, None, second.map(|output| output.map(Ok)), Result::is_ok)).await
 }
 
-/// Returns the next of `chunks`. If those are silent and `rest` is not, `rest` replaces them.
+/// Returns the next of `chunks`. If they stall and `rest` delivers, `rest` replaces them.
 pub(crate) async fn next_chunk<'a>(
     chunks: &mut Chunks<'a>,
     rest: impl Future<Output = Option<Rest<'a>>>,
@@ -101,7 +101,7 @@ pub(crate) async fn next_chunk<'a>(
     Ok(chunk)
 }
 
-/// Yields `chunks`, and after a silence perhaps the `rest` that follows what they have delivered.
+/// Yields `chunks`. If they stall, it may switch to `rest`, which continues after the bytes that they have delivered.
 pub(crate) fn stream<D: Delivered>(
     chunks: Chunks<'static>,
     rest: impl Fn(&D) -> BoxFuture<'static, Option<Rest<'static>>> + Send + 'static,

@@ -21,7 +21,7 @@ use crate::{
 const HOSTS_MAX: usize = 1_024;
 const HOST_TTL: Duration = Duration::from_secs(24 * 3_600);
 
-/// What each host is, by its latest response.
+/// Whether each host is a tier, according to its latest response.
 #[derive(Debug)]
 pub(crate) struct KnownHosts {
     kinds: Mutex<TtlMap<String, HostKind, Instant>>,

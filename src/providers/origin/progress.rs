@@ -1,7 +1,8 @@
 //! Waits for an upstream tier for as long as it is [working](Progress) on a request.
 //!
-//! The request's [clock](SilenceClock) does not run out meanwhile. If a timeout on the way ends the request, it is sent again, and joins
-//! the upstream's running check or fetch. That may be the upstream's request timeout, that of a proxy, or this node's read timeout.
+//! The request's [idle timeout](SilenceClock) does not expire during that time. Another timeout may still end the
+//! request: the upstream's request timeout, that of a proxy, or this node's read timeout. The request is then retried,
+//! and joins the upstream's running check or fetch.
 
 use std::{
     convert::Infallible,
@@ -26,7 +27,7 @@ const FIRST_QUERY: Duration = Duration::from_secs(15);
 /// The request fails this much later than at the upstream.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
-/// Only a safeguard: checks, updates and clients give up long before.
+/// The time limit for retries. It is only a safeguard: checks, updates and clients give up long before.
 const REPEAT_WITHIN: Duration = Duration::from_secs(3_600);
 
 type Sent = Result<Response<Body>, UpdateError>;
@@ -37,7 +38,7 @@ pub(super) struct UpstreamWait<'a> {
     url: &'a Url,
     clock: &'a SilenceClock,
     began: Instant,
-    /// What the upstream has said last. Each repetition needs a new report that it is working.
+    /// The upstream's latest progress report. Each retry needs a new report that it is working.
     reported: Mutex<Option<Progress>>,
 }
 
@@ -46,7 +47,7 @@ impl<'a> UpstreamWait<'a> {
         Self { hosts, url, clock, began: Instant::now(), reported: Mutex::default() }
     }
 
-    /// Returns the first result of `send` that is not just the end of a wait.
+    /// Retries `send` while it only times out at an upstream that is still working. Returns the first other result.
     pub(super) async fn repeat<F: Future<Output = Sent>>(&self, send: impl Fn() -> F) -> Sent {
         loop {
             let sent = send().await;
@@ -59,7 +60,7 @@ impl<'a> UpstreamWait<'a> {
         }
     }
 
-    /// Sends a `query` from time to time, and corrects the clock by the answers. Run it beside [`Self::repeat`].
+    /// Polls the upstream's progress with `query`, and adjusts the idle timeout by the answers. Run it beside [`Self::repeat`].
     pub(super) async fn follow<F>(&self, query: impl Fn() -> F) -> Infallible
     where
         F: Future<Output = Result<HeaderMap, UpdateError>>,

@@ -1,4 +1,4 @@
-//! Fetches the deny rules of an upstream tier, and spells them in this cluster's keys.
+//! Fetches the deny rules of an upstream tier, and translates them to this cluster's keys.
 //!
 //! ```text
 //!   https://cache.example/behind/proxy/pypi/simple/     the origin's URL
@@ -27,23 +27,23 @@ use crate::provider::{
     tier::{HostKind, HttpOrigin, Progress, is_marked},
 };
 
-/// A full catalog with the longest patterns and reasons.
+/// The size limit of a deny list. It allows for a full catalog with the longest patterns and reasons.
 const LIST_BYTES_MAX: usize = 128 << 20;
 
 /// How the path of an origin's URL relates to the upstream's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyLayout {
-    /// It is their prefix.
+    /// The path is the prefix of the keys.
     Paths,
-    /// It may end with `simple/`.
+    /// The path may end with `simple/`.
     Python,
     /// A rule without a folder names a package in all folders of its mirror.
     NamesInFiles,
-    /// It may contain `v2/`, and may leave the choice of the mirror to the upstream.
+    /// The path may contain `v2/`, and may leave the choice of the mirror to the upstream.
     Registry,
 }
 
-/// An origin whose keys have `prefix` here. They follow the path of its URL.
+/// An origin whose keys have `prefix` in this cluster. The rest of a key is appended to the path of its URL.
 pub(crate) struct TierOrigin {
     pub(crate) http: OriginHttp,
     pub(crate) prefix: String,
@@ -136,7 +136,7 @@ impl TierOrigin {
         let mut url: Url = self.http.origin.clone();
         url.set_path(&format!("{root}-/{name}"));
         url.set_query(None);
-        // Admin routes have no mark, which must not count against the host.
+        // Admin responses lack the header that marks a tier. Use an empty `hosts`, so that the host is not recorded as a plain origin.
         let http = OriginHttp { hosts: Arc::default(), target: Target::File, ..self.http.clone() };
         let (responder, response) = http.send(&url, request(Method::GET, headers())).await?;
         if is_marked(response.headers()) {
@@ -170,7 +170,7 @@ impl TierOrigin {
     }
 }
 
-/// Returns headers with which a tier fetches nothing, should the path name a key.
+/// Returns headers that keep a tier from fetching anything, in case it takes the path for a key.
 fn headers() -> HeaderMap {
     let mut headers = HeaderMap::from_iter([(header::PRAGMA, HeaderValue::from_static("no-cache"))]);
     Progress::ask(&mut headers);

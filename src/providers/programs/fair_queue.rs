@@ -7,7 +7,7 @@
 //! Invariant: while requests wait, no client holds all permits. A rejected client gets a retry time, estimated from
 //! recent run times and its own queue length.
 //!
-//! An idle program may stay alive on a permit that nobody needs. It delays no request, and lowers no client's priority.
+//! An idle program may stay alive as long as no request needs its permit. It delays no request, and lowers no client's priority.
 
 use std::{
     collections::BTreeMap,
@@ -112,7 +112,7 @@ impl FairQueue {
 
 #[cfg(feature = "git")]
 impl Permit {
-    /// Releases the permit of a program that stays alive, and waits until another program needs its place. Cancel safe.
+    /// Releases the permit of a program that stays alive, and waits until another program needs that permit. Cancel safe.
     pub(crate) async fn idle(self) {
         let (keep, revoked) = oneshot::channel();
         let queue = self.queue.clone();

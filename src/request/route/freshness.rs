@@ -54,7 +54,8 @@ impl Router {
         let terms = ValidationTerms { scope, max_age, wait, awaits: self.awaits() };
         let validated = Box::pin(revalidate(&self.shared, &self.key, &terms, candidates));
         let validated = tokio::select! {
-            // The call to a holder times out at the same moment, and the next holder would then download a change again.
+            // Check the deadline first. The call to a holder times out at the same moment, and the next holder would
+            // then download a change again.
             biased;
             () = until_deadline(&self.shared, &self.key, &terms, &mut self.deadline) => Err(()),
             validated = without_slot(validated) => Ok(validated),
@@ -250,7 +251,8 @@ impl Router {
         Ok(ValidationState::Stale(reason))
     }
 
-    /// The operator who keeps a removed repository wants it to be cloned.
+    /// Returns whether the request must fail instead of getting a stale copy. A removed repository that the operator
+    /// keeps is exempt, because it is kept to be cloned.
     fn refuses_stale(&self, reason: StaleReason) -> bool {
         let Self { shared, key, .. } = self;
         matches!(self.policy.max_age, Some((_, ServeStale::Never)))

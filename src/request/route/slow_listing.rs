@@ -19,7 +19,7 @@ use crate::{
     runtime::{Shared, validations::ValidationTerms},
 };
 
-/// Completes at `deadline`. For a listing, that moves to one request timeout after a check was last seen running. Cancel safe.
+/// Completes at `deadline`. For a listing, extends `deadline` to one request timeout after a check was last seen running. Cancel safe.
 pub(super) async fn until_deadline(shared: &Shared, key: &Key, terms: &ValidationTerms, deadline: &mut Instant) {
     let request_timeout = shared.context.config.request_timeout;
     let latest = Instant::now() + listing_timeout(shared);

@@ -125,7 +125,7 @@ impl Router {
             body = Box::pin(body.spooled(&shared, &key, &mut parts))
                 .await
                 .map_err(|error| unspooled(&shared, &key, error))?;
-            // The upload has had its own timeouts.
+            // Restart the deadline: the upload had its own timeouts.
             started = Instant::now();
         }
         let deadline = started + config.request_timeout;

@@ -58,16 +58,16 @@ pub(crate) struct ServiceState {
     pub(crate) called_types: papaya::HashMap<(&'static str, u16), Arc<CalledType>, FixedState>,
     /// Limits the requests for watched states that cannot be parked, since each counts as a call at its host.
     pub(crate) watch_requests: Semaphore,
-    /// Hashes of recent ids that are enums, each with that of its variant.
+    /// Hashes of recently used actor ids that are enums, each with the hash of its variant.
     pub(crate) id_variants: Box<[AtomicU64]>,
-    /// The shapes of ids that the stored ones allow, by durable type.
+    /// For each durable type, the shapes of ids that are compatible with the ids in its store.
     pub(crate) allowed_ids: Mutex<BTreeMap<&'static str, BTreeSet<IdShape>>>,
     subscriptions: Mutex<Subscriptions>,
     absences: Mutex<Absences>,
     caches: Mutex<BTreeMap<ServiceId, RunningCache>>,
     stores: Mutex<BTreeMap<&'static str, StoreReport>>,
     reporters: Mutex<BTreeMap<ServiceId, Weak<dyn Reporter>>>,
-    /// What each durable type waits for before this node may get clients. Unlike other causes, these can return.
+    /// What each durable type waits for before this node is ready. Unlike other obstacles, these can make a ready node unready again.
     pub(crate) store_obstacles: watch::Sender<BTreeMap<&'static str, String>>,
 }
 

@@ -199,7 +199,7 @@ async fn an_actor_in_memory_refuses_an_argument_that_its_host_lacks() {
 
 #[tokio::test]
 async fn a_state_in_memory_moves_and_what_it_loses_is_reported() {
-    // The former host sees what the encoding changes, and the next one the fields that it cannot keep.
+    // The former host reports values that the encoding changes, and the next host reports fields that it cannot keep.
     for (coupon, is_refunded, losses) in
         [(None, false, [0, 0]), (Some("SALE".into()), false, [0, 1]), (None, true, [1, 1])]
     {

@@ -1,4 +1,4 @@
-//! An actor that is written as methods has a queue, and a task only while that has calls.
+//! An actor that is written as methods has a queue of calls, and has a task only while there are calls.
 
 use std::{future::pending, time::Duration};
 

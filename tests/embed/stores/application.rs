@@ -242,7 +242,7 @@ async fn outdated_summaries_are_null_until_a_refresh(database: Database<'_>, cli
     Plan::at(client, &20).choose("first".to_owned()).await.unwrap();
     let id = |number: u64| StateId { actor: "plan", id: number.to_string() };
     let state = store.load(&id(20)).await.unwrap().state.unwrap();
-    // These are the saves of release 0.7.0.
+    // Save as release 0.7.0 does, without a summary.
     store.save(&id(20), 1, state.clone()).await.unwrap();
     try_join_all((100..400).map(async |number| store.save(&id(number), 0, state.clone()).await)).await.unwrap();
     let _ = Plan::at(client, &20).changes().await;

@@ -50,7 +50,7 @@ pub(super) async fn row_security_gives_an_error_instead_of_hiding_rows(server: &
     let stores = both_kinds(&url).await;
     let id = id(1);
     stores[0].save(&id, 0, "x".into()).await.unwrap();
-    // The private session has prepared this read before the change.
+    // The store with its own connections prepares this statement before row-level security is enabled.
     stores[0].load(&id).await.unwrap();
     for table in TABLES {
         execute(&owner, &format!("ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")).await;
@@ -97,7 +97,7 @@ pub(super) async fn only_synchronous_commit_off_is_raised(server: &Postgres) {
     observer.batch_execute(RECORD).await.unwrap();
     let cluster = host::<Log>(stores[0].clone()).await;
     let actor = StateId { actor: Log::NAME, id: "1".to_owned() };
-    // The sessions of the stores are older than each reload.
+    // The stores' sessions were opened before each reload of the server's configuration.
     for (configured, expected) in [("off", "on"), ("remote_apply", "remote_apply"), ("local", "local")] {
         observer.batch_execute(&format!("ALTER SYSTEM SET synchronous_commit = {configured}")).await.unwrap();
         observer.batch_execute("SELECT pg_reload_conf(); TRUNCATE seen").await.unwrap();

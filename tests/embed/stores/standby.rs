@@ -54,7 +54,7 @@ async fn stores_use_only_the_primary_and_follow_a_failover() {
     assert_ne!(PostgresStore::connect(&unrelated.url()).await.unwrap().identity().await.unwrap(), identity);
 }
 
-/// The pool's host is a link, which first leads to the primary.
+/// The pool's host is a symbolic link, which first points to the primary's socket folder.
 async fn a_store_refuses_a_server_that_becomes_a_standby(primary: &Postgres, standby: &Postgres) {
     let link = primary.path().join("link");
     std::os::unix::fs::symlink(primary.path(), &link).unwrap();

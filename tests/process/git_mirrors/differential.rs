@@ -193,7 +193,8 @@ impl Run {
         self.end_outage().await;
     }
 
-    /// A listing then fails. With the prefix, a clone may fail or be stale, but it says so, and has nothing that the origin never had.
+    /// During the outage, a plain listing fails. With the prefix `/-/stale/`, a clone may fail or be stale. It then
+    /// says so, and has nothing that the origin never had.
     async fn sudden_outage(&mut self) {
         println!("a sudden outage");
         self.upstream.set_down(true);

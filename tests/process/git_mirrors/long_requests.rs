@@ -10,7 +10,7 @@ use http_body_util::Full;
 use super::*;
 use crate::harness::{Cloning, send};
 
-/// git compresses a request that fits into this buffer. Without that, 5,300 objects make a long one.
+/// git compresses a request only if it fits into this buffer. Uncompressed, 5,300 objects make a long request.
 const UNCOMPRESSED: &str = "--config=http.postBuffer=65536";
 const BLOBLESS: &str = "--filter=blob:none";
 

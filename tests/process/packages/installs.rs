@@ -34,7 +34,7 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/packag
 const RULES: &str = "ci read pypi/demo pypi/setuptools npm/demo npm/ms npm/@scope/* oci/team/demo hf/team/demo hf/team/typo \
     cargo/demo go/example.test/!demo go/sumdb/* maven/* conda/* apt/*\nanyone monitor *";
 
-/// npm's script always turns them off.
+/// Turns off the clients' retries. npm's script always does that itself.
 const NO_RETRIES: &str = "export PIP_RETRIES=0 UV_HTTP_RETRIES=0 CARGO_NET_RETRY=0;";
 
 /// Successful GETs by user agent and path.

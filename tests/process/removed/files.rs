@@ -83,7 +83,7 @@ async fn dev_shows_an_edit_a_deletion_and_a_new_file_after_a_second() {
     assert_eq!(all().await, [Some("old".into()), Some("old".into()), None]);
     write_at(&source.path().join("edited"), "new", 2);
     fs::rename(source.path().join("deleted"), source.path().join("created")).unwrap();
-    // The copies have to grow old.
+    // Wait until the copies have expired.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(all().await, [Some("new".into()), None, Some("old".into())]);
 }

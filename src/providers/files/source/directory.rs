@@ -154,7 +154,7 @@ fn metadata_of(path: &Path) -> io::Result<Metadata> {
     Ok(Metadata { size: Some(metadata.len()), modified: modified.as_secs(), validator })
 }
 
-/// Formats the time that no program can set. `cp -p`, `rsync -t` and reproducible builds replace files without a new modification time.
+/// Formats the ctime, which no program can set. `cp -p`, `rsync -t` and reproducible builds replace files without a new mtime.
 #[cfg(unix)]
 fn change_time(metadata: &fs::Metadata) -> String {
     use std::os::unix::fs::MetadataExt;

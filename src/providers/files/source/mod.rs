@@ -240,8 +240,8 @@ impl Source {
         Content { bytes: restarting(bytes, after_error.boxed(), 0), ..content }
     }
 
-    /// Returns whether another version has replaced `old`, or none. That takes two equal responses, because some origins
-    /// generate a new `ETag` or date for each request.
+    /// Returns whether the origin has replaced or deleted the version `old`. This needs two equal responses, because
+    /// some origins generate a new `ETag` or date for each request.
     async fn has_replaced(&self, path: &Key, old: &Metadata) -> bool {
         let current = async || match Box::pin(self.read(path)).await {
             Ok(content) => Some(Some(content.metadata)),

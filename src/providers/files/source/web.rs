@@ -87,7 +87,8 @@ impl Web {
         if is_other || response.status() == StatusCode::PRECONDITION_FAILED {
             return Err(UpdateError::NotFound);
         }
-        // The server ignores ranges. After an error, a new download costs no more than skipping, but a silent one has no end yet.
+        // The server ignores ranges. A hedged attempt skips the bytes that were delivered, since the stalled download
+        // has not failed yet. After an error, a new download costs no more than skipping.
         if response.status() == StatusCode::OK && is_same && OriginCall::is_attempt() {
             let content = content_of(response);
             let (_, bytes) = prefix::split_at(content.bytes, offset).await.ok_or_else(cannot_resume)?;

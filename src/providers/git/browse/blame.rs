@@ -77,8 +77,8 @@ impl List for BlamedFile {
         OUTPUT_BYTES_MAX as usize
     }
 
-    /// git walks the history once for any number of lines, but stops earlier for a few. So the first page has a run of its own,
-    /// and all others share one.
+    /// git walks the history once for any number of lines, but stops earlier for a few. So the first page has a
+    /// [run](super::pages) of its own, and all others share one.
     fn plan(&self, page: Range<usize>, is_sequel: bool) -> Plan {
         Plan::at_once(if is_sequel { page.start..self.end.min(page.start + RUN_LINES_MAX) } else { page })
     }

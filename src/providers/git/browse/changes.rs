@@ -1,7 +1,8 @@
 //! The files of a JSON diff, with or without their patches.
 //!
-//! git first prints the status of all files, then their line counts, and then makes each patch as its output is read. So a run
-//! makes patches only for the requested pages. One that starts at a later file takes the counts from the list without patches.
+//! git first prints the status of all files, then their line counts, and then makes each patch as its output is read.
+//! So a [run](super::pages) makes patches only for the requested pages. A run that starts at a later file takes the
+//! counts from the list without patches.
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
@@ -143,7 +144,7 @@ struct DiffOutput {
     stdout: BufReader<Output>,
     sections: Sections,
     is_listed: bool,
-    /// What the list may still take of [`LIST_BYTES_MAX`].
+    /// The unused part of [`LIST_BYTES_MAX`].
     list_bytes_left: u64,
     /// The remaining files, as items of [`Changes`].
     files: VecDeque<Item>,

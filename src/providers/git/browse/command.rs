@@ -208,8 +208,8 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Gives up the permit until `resume` completes, and then waits for another. Returns `false` if git should be stopped
-    /// instead, because `limit` has passed or another program needs its place.
+    /// Releases the permit until `resume` completes, and then acquires another. Returns `false` if git should be
+    /// stopped instead, because `limit` has passed or another program needs the permit.
     pub(super) async fn pause(&mut self, limit: Duration, resume: impl Future<Output = ()>) -> Result<bool> {
         let Some(permit) = self.permit.take() else { return Ok(false) };
         let is_resumed = tokio::select! {

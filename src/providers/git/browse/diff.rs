@@ -89,7 +89,7 @@ pub(super) async fn respond(
     let mut page = Page::new(repo, list, skip..skip + limit, limit);
     let mut files = Vec::new();
     match page.join_into(&mut files).await {
-        // The page ends before that file, and the next one reports it.
+        // End the page before the file that has hit the limit. The next page reports the error.
         Err(BrowseError::Limit(_) | BrowseError::TimedOut(_)) if page.count() > 0 => {}
         result => result?,
     }

@@ -123,7 +123,7 @@ impl Records {
         let truncated = match result {
             Ok(()) if !self.page.is_read() => return Ok(Some(lines.into())),
             Ok(()) => self.page.following().map(|_| Truncation::Limit),
-            // The status has been sent, so only the last record can report these.
+            // The HTTP status has been sent, so only the last record can report these errors.
             Err(BrowseError::TimedOut(_)) if matches > 0 => Some(Truncation::Timeout),
             Err(BrowseError::Limit(_)) if matches > 0 => Some(Truncation::Memory),
             Err(error) => return Err(error),
@@ -212,7 +212,7 @@ struct Grouper {
     context: usize,
     /// The number of matches before the first item.
     skip: usize,
-    /// The latest lines of context, and whether an item has each.
+    /// The latest lines of context, each with whether an item already includes it.
     recent: VecDeque<(GrepLine, bool)>,
     /// The path and line of the latest match.
     latest: Option<(FilePath, usize)>,

@@ -31,7 +31,7 @@ use crate::{
 
 /// The longest chain of tags that is followed.
 const TAG_DEPTH_MAX: usize = 16;
-/// A larger page waits for slow clients on disk.
+/// A larger page is spooled to disk, so that a slow client holds no memory.
 const IN_MEMORY_PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A mirror and a request. It borrows nothing, because a shared response can outlive the request that started it.
@@ -189,7 +189,7 @@ impl Repo {
         if page.body().len() <= IN_MEMORY_PAGE_BYTES_MAX {
             return Ok(sized(page).map(full));
         }
-        // A page that ran out of time is shorter than it will be when it is requested again.
+        // The name includes the length, because a page that has timed out is shorter than the same page on a later request.
         let name = format!("{} {}", self.link(route, &[]), page.body().len());
         Ok(self.share(&name, ready(Ok(chunked(page)))).response().await?)
     }

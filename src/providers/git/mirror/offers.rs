@@ -11,7 +11,7 @@ use crate::{key::Key, providers::git::protocol::object::ObjectId};
 #[derive(Default)]
 pub(crate) struct FirstPacks(watch::Sender<BTreeMap<Key, WantsDigest>>);
 
-/// Stands for a set of wants, so that a waiting clone keeps none of them in memory.
+/// A hash of a set of wants, so that a waiting clone keeps none of them in memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WantsDigest([u8; 32]);
 

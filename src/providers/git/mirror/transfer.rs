@@ -72,7 +72,7 @@ impl<'a> Transfer<'a> {
 
     /// Fetches one pack. After a success, the repository has `ids` and all that they reach.
     pub(super) async fn fetch(&self, ids: &[ObjectId], bases: &BTreeSet<ObjectId>) -> Result<Outcome, UpdateError> {
-        // A second attempt shares it, because stalled transfers may have all permits.
+        // A hedged attempt shares this permit, because stalled transfers may hold all the others.
         let _permit = self.mirrors.fetch_permits.acquire().await;
         let (scratch, outcome) = hedge::transfer(|| self.stage(ids, bases), has_succeeded).await?;
         self.publish(scratch, outcome).await

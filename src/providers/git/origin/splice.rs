@@ -1,7 +1,8 @@
 //! Continues a pack that clients are already reading from a second response to the same fetch.
 //!
-//! Two such responses differ in their progress messages and in the sizes of their packets, so only their content is compared. That
-//! is the same unless the origin has chosen other deltas. The result is then the second pack, whose checksum the client verifies.
+//! Two such responses differ in their progress messages and in the sizes of their packets, so only their content is
+//! compared. The content is the same unless the origin has chosen other deltas. If it matches, the client ends up with
+//! exactly the second pack, and verifies its checksum.
 
 use bytes::{Buf, Bytes};
 use futures::{

@@ -68,7 +68,8 @@ impl OriginClient {
         self.relay_encoded(remote, Arc::new(move || ready(Ok(command.clone())).boxed()), fetch).await
     }
 
-    /// Like [`Self::relay`], for a command of which `fetch` may be only the outline.
+    /// Like [`Self::relay`], but `encode` supplies the body. `fetch` may be only the
+    /// [outline](crate::providers::git::protocol::outline) of a long request.
     pub(crate) async fn relay_encoded(
         &self,
         remote: &Remote,

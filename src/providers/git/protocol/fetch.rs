@@ -53,7 +53,7 @@ const HINTS: [&str; 7] =
 /// Where git looks for the name in `deepen-not`; see gitrevisions(7).
 const NAME_PREFIXES: [&str; 5] = ["", "refs/", TAGS, BRANCHES, "refs/remotes/"];
 
-/// How a client asks for the parents of its shallow commits. git skips without an error those that it cannot deepen.
+/// How a client asks for the parents of its shallow commits. git silently skips the commits that it cannot deepen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deepening {
     /// `--deepen` deepens those that some reference reaches. A check of all references settles a doubt.
@@ -129,7 +129,7 @@ impl FetchRequest {
         self.encode_with([])
     }
 
-    /// Like [`Self::encode`], and inserts one of `runs` after each repeated argument.
+    /// Like [`Self::encode`], but inserts the next of `runs` after each repeated argument. These are the lines that an outline omits.
     pub(crate) fn encode_with<'r>(&self, runs: impl IntoIterator<Item = &'r [u8]>) -> Bytes {
         let mut runs = runs.into_iter();
         let encode = |line: &str| if line.is_empty() { FLUSH.to_vec() } else { packet(format!("{line}\n").as_bytes()) };

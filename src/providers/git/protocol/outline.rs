@@ -1,7 +1,7 @@
 //! Shortens a long request to what decides how it is served. Pure.
 //!
-//! A request is long because it repeats one argument. Its outline is a valid request too, so all that asks for the kind of a request
-//! reads that instead:
+//! A request is long because it repeats one argument. Its *outline* is the request without the repetitions. It is a valid request too,
+//! so code that only needs the kind of a request reads the outline. A *run* is a sequence of lines with the same argument.
 //!
 //! | argument | in the outline |
 //! | --- | --- |
@@ -21,7 +21,7 @@ use super::{
 
 /// The arguments that name one object each.
 pub(super) const REPEATED: [&str; 3] = ["want", "have", "shallow"];
-/// Real clients need a few hundred bytes.
+/// The size limit of an outline. Real clients need a few hundred bytes.
 const OUTLINE_BYTES_MAX: usize = 64 << 10;
 /// The largest length that a packet's four hex digits can express.
 const PACKET_BYTES_MAX: usize = 0xffff;
@@ -30,7 +30,7 @@ const PACKET_BYTES_MAX: usize = 0xffff;
 pub(crate) struct Outline {
     /// Empty if the request is malformed, or long for another reason.
     pub(crate) bytes: Bytes,
-    /// For each repeated argument in `bytes`, where the request has the rest of its run.
+    /// For each repeated argument in `bytes`, the range of the original request that has the omitted repetitions.
     pub(crate) omitted: Vec<Range<usize>>,
     /// Identifies the request, together with `bytes`.
     pub(crate) digest: [u8; 32],

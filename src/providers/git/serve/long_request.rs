@@ -1,7 +1,7 @@
 //! Keeps a long fetch request in a file, so that it can be inspected, relayed and repeated as a short one is.
 //!
-//! Only its [outline](crate::providers::git::protocol::outline) stays in memory, and stands for its body. The [`LongRequest`] travels as an
-//! extension of the request. The few steps that need all its object ids read them within a budget.
+//! Only its [outline](crate::providers::git::protocol::outline) stays in memory, and replaces its body. The [`LongRequest`] travels as
+//! an extension of the request. The few steps that need all its object ids load them under a memory limit.
 
 use std::{
     collections::BTreeSet,
@@ -39,15 +39,15 @@ use crate::{
 const CHUNK_BYTES: usize = 128 << 10;
 /// A client that takes longer for a chunk has stalled.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The files of all requests.
+/// The disk limit for the files of all requests.
 const DISK_BYTES: u64 = 8 << 30;
-/// What all requests keep in memory if the disk takes no more.
+/// The memory limit for all requests that the disk cannot take.
 const OVERFLOW_BYTES: usize = REQUEST_BYTES_MAX;
-/// The requests that are read into memory at a time. With their ids, they take about four times as much.
+/// The limit for the requests that are loaded into memory at a time. With their ids, they take about four times as much.
 const LOADED_BYTES: usize = 32 << 20;
-/// The requests that are sent to origins at a time. They have their own budget, so that a slow origin delays no other step.
+/// The limit for the requests that are sent to origins at a time. It is separate, so that a slow origin delays no other step.
 const RELAYED_BYTES: usize = 128 << 20;
-/// git reads the response only when it has sent its whole request. So this much of a refused one is discarded.
+/// How much of a refused request is read and discarded, because git reads the response only when it has sent its whole request.
 const DISCARDED_BYTES_MAX: usize = 1 << 30;
 
 /// Receives the long requests of a node.
@@ -63,13 +63,13 @@ pub(crate) struct LongRequests {
 pub(crate) struct LongRequest {
     pub(crate) outline: Outline,
     content: Spool,
-    /// Its share of the disk, or of the memory that stands in for that.
+    /// Its permits for disk space, or for memory if the disk could not take it.
     _permits: Vec<OwnedSemaphorePermit>,
     loaded: Budget,
     relayed: Budget,
 }
 
-/// Memory that requests wait for. One that exceeds all of it runs alone.
+/// A semaphore for memory. A request that is larger than the whole budget takes all permits, and so runs alone.
 #[derive(Clone)]
 struct Budget {
     chunks: Arc<Semaphore>,
@@ -151,7 +151,7 @@ impl<'a> Receiver<'a> {
         while let Some(frame) = timeout_at(self.deadline, body.frame()).await.map_err(|_| invalid("it has stalled"))? {
             let mut data = frame.map_err(invalid)?.into_data().unwrap_or_default();
             while !data.is_empty() {
-                // One write expands only a part of its input.
+                // One write to the gzip decoder may consume only a part of its input.
                 let taken = match &mut decoder {
                     Some(decoder) => decoder.write(&data).map_err(invalid)?,
                     None => pending.write(&data[..data.len().min(CHUNK_BYTES)])?,
@@ -195,7 +195,8 @@ impl LongRequest {
         head.extensions.get()
     }
 
-    /// Encodes `fetch`, which was read from the outline, with all that the outline omits. The result counts as relayed while it exists.
+    /// Encodes `fetch`, which was parsed from the outline, and restores the lines that the outline omits. The result
+    /// counts against [`RELAYED_BYTES`] until it is dropped.
     pub(crate) async fn encode(self: Arc<Self>, fetch: FetchRequest) -> io::Result<Bytes> {
         let permit = self.relayed.take(self.content.len()).await;
         let encode = |whole: &[u8]| fetch.encode_with(self.outline.omitted.iter().map(|run| &whole[run.clone()]));

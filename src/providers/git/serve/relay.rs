@@ -309,7 +309,8 @@ impl Relay<'_> {
         Ok(Some(response))
     }
 
-    /// Returns the request for the origin, unless that lacks a capability, or could send more than the wants where that is not allowed.
+    /// Adapts `fetch` for the origin. Returns `None` if the origin lacks a capability. With a reference filter or without
+    /// `fetch_by_id`, it also returns `None` if the response could have more than the wants reach.
     async fn permitted(&self, fetch: FetchRequest) -> Result<Option<FetchRequest>, UpdateError> {
         let origin = self.capabilities(fetch.protocol).await?;
         let Some(mut fetch) = origin.and_then(|origin| fetch.for_origin(&origin)) else { return Ok(None) };

@@ -110,7 +110,7 @@ impl<'a> Index<'a> {
     }
 }
 
-/// Reads the text of an index, which may then have to wait for its turn.
+/// Spools the text of an index, which may then have to wait for a memory reservation.
 async fn spool(exchange: &Exchange<'_>, mut body: Body, is_document: bool) -> io::Result<Spool> {
     if is_document {
         (_, body) = Stored::open(body).await?.render(exchange.mirror_url().unwrap_or_default()).await?;
@@ -138,8 +138,8 @@ impl Listings {
         if let Some(version) = version { self.parsed.get_or_insert_async(&version, parse).await } else { parse.await }
     }
 
-    /// Returns the index without the `refused` releases, or else the file that is `derived` from that, if it exists.
-    /// The index must have their [tag](Index::retag).
+    /// Returns the index without the `refused` releases. With `derived`, returns that file of the filtered index
+    /// instead, if it exists. Call [`Index::retag`] with the same releases first.
     pub(super) async fn filtered(
         &self,
         index: &mut Index<'_>,

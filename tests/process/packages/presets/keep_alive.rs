@@ -266,7 +266,7 @@ async fn read_through_three_tiers() {
     for received in <[_; 3]>::from(all) {
         received.assert_is_new();
     }
-    // The copy with the padding has no tag, so the next check replaces it.
+    // The padded copy has no `ETag`, so the next check replaces it.
     *origin.pace.lock().unwrap() = Pace::default();
     assert_eq!(read(&lower.nodes[0], NPM, &[]).await.padding_bytes, 0);
 }

@@ -32,9 +32,9 @@ enum Reply {
     PausesInBody(u64),
     Refuses(u16),
     OtherBytes,
-    /// Another version, or for a condition the status 412.
+    /// Another version, or the status 412 for a conditional request.
     Replaced,
-    /// The same content under a tag that no other response has.
+    /// The same content under an `ETag` that no other response has.
     Retagged,
 }
 
@@ -74,7 +74,7 @@ impl Origin {
     }
 
     async fn respond(self, request: Parts) -> Response {
-        // Probes and checks are no downloads. The probe of a cold file must not end its failure.
+        // Probes and checks do not count as downloads. A probe hangs, because an answer would clear the failure of a cold file.
         if request.method == "HEAD" {
             return pending().await;
         }

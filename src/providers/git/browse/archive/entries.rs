@@ -31,7 +31,7 @@ pub(super) fn for_each(
     for entry in archive.entries()? {
         let mut entry = entry?;
         let kind = match entry.header().entry_type() {
-            // It only names the commit.
+            // git's global header has only the commit id.
             EntryType::XGlobalHeader => continue,
             EntryType::Directory => Kind::Directory,
             EntryType::Symlink => Kind::Link(entry.link_name_bytes().unwrap_or_default().into_owned()),

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut};
 
 use crate::providers::git::browse::{command::Job, error::Result, repo::Repo};
 
-/// Limits what a run makes in advance for a slow client.
+/// Limits how much a run reads ahead for a slow client.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 
 /// A list of items that git can produce from any position.
@@ -19,14 +19,14 @@ pub(crate) trait List: Send + Sync {
     /// Returns the size at which a page ends early.
     fn page_bytes_max(&self) -> usize;
 
-    /// Plans a run for `page`. If it `is_sequel`, an earlier run has ended before this page, so the client will likely read on.
+    /// Plans a run for `page`. `is_sequel` means that an earlier run has ended before this page, so the client will likely read on.
     fn plan(&self, page: Range<usize>, is_sequel: bool) -> Plan;
 
     /// Starts git.
     async fn start(&self, repo: &Arc<Repo>, plan: &Plan) -> Result<Box<dyn Items>>;
 }
 
-/// What a run makes without being asked again.
+/// The items that a run produces without further requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) items: Range<usize>,
@@ -39,8 +39,8 @@ pub(crate) struct Plan {
 impl Plan {
     /// Plans a list that git can only search from its start, and goes on searching while nobody reads.
     ///
-    /// Most clients read only the first page, so git ends with that. For a client that is too slow to find git waiting, each run
-    /// doubles the list, which keeps the total cost linear.
+    /// Most clients read only the first page, so git exits after it. If a client is so slow that git has been stopped
+    /// before its next request, each run doubles the length of the list, which keeps the total cost linear.
     pub(crate) fn search(page: Range<usize>, page_bytes_max: usize, is_sequel: bool) -> Self {
         let waits = page.start > 0;
         if is_sequel && page.start > page.len() {

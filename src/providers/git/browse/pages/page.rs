@@ -27,7 +27,7 @@ pub(crate) fn continues(query: &str) -> bool {
     has("skip") || has("start") && !has("end")
 }
 
-/// A page that is being read. Dropping it stops git, unless another page needs it, or has been read from it.
+/// A page that is being read. Dropping it stops git, unless another page is reading the same run or has been read from it completely.
 pub(crate) struct Page {
     repo: Arc<Repo>,
     list: Arc<dyn List>,
@@ -109,7 +109,7 @@ impl Page {
             match cursor.run.outcome() {
                 Some(Outcome::Failed(error)) => return Err(error),
                 Some(Outcome::Complete) if cursor.is_own && !cursor.run.reaches(self.next, 0) => self.has_more = false,
-                // It was stopped, or is damaged on disk.
+                // The run was stopped, or is damaged on disk.
                 _ => {}
             }
         }
@@ -139,7 +139,7 @@ impl Page {
         }
     }
 
-    /// Starts a run at the next item, unless it `may_join` one that reaches that item.
+    /// Joins a run that reaches the next item if `may_join` is set, and otherwise starts one there.
     async fn open(&self, may_join: bool) -> Result<Cursor> {
         let name = self.list.name();
         let mut is_sequel = false;
@@ -161,7 +161,7 @@ impl Page {
     }
 
     async fn cursor_in(&self, run: Arc<Run>, mut reader: Reader, is_own: bool) -> Cursor {
-        // First, because seeking waits for the chunk.
+        // Request the item first, because `skip_to` waits for its chunk.
         run.request(self.next, self.items.end);
         let position = run.position_before(self.next);
         reader.skip_to(position.offset).await;

@@ -35,7 +35,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const CHUNK_BYTES: usize = 128 << 10;
 /// How long git may be silent before the items so far are published.
 const FLUSH_DELAY: Duration = Duration::from_millis(20);
-/// A waiting run also serves a page that lies this many pages ahead, because other holders may have served those.
+/// A paused run also serves a page up to this many pages ahead, because other holders may have served the pages in between.
 const GAP_PAGES_MAX: usize = 3;
 
 /// What the writer of a run and its pages share. It is an extension of the cached response.
@@ -121,7 +121,7 @@ impl Run {
         self.state().outcome.clone()
     }
 
-    /// Notes that the run may outlive its pages. Returns whether that is new.
+    /// Marks the run as one that may outlive its pages. Returns `true` the first time.
     pub(super) fn detach(&self) -> bool {
         !std::mem::replace(&mut self.state().is_detached, true)
     }
@@ -178,7 +178,7 @@ impl RunWriter {
             }
             let Some(job) = items.job() else { return Ok(Outcome::Stopped) };
             if !run.plan.waits {
-                // Before the page ends, or the client's next request would have a lower priority.
+                // Release git's permit before the page ends, or the client's next request would have a lower priority.
                 job.kill();
             }
             self.flush().await;

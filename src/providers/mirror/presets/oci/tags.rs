@@ -1,6 +1,6 @@
 //! Serves a tag, which has a variant for each set of manifest types that clients accept.
 //!
-//! Each variant is validated by itself. So in an outage, the origin's last answer about the tag may be in another one.
+//! Each variant is validated separately. So in an outage, another variant may have the origin's last answer about the tag.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(super) async fn serve(preset: &dyn Preset, exchange: &Exchange<'_>, lifetime
     serve_pointer(preset, exchange, &exchange.text(exchange.key, lifetime).await?).await
 }
 
-/// Like [`serve`], but if the variant is stale, a later one shows whether the tag has moved.
+/// Like [`serve`], but if the variant is stale, checks in a more recently confirmed variant whether the tag has moved.
 pub(super) async fn serve_held(preset: &dyn Preset, exchange: &Exchange<'_>) -> Reply {
     let pointer = exchange.text(exchange.key, exchange.policy.lifetime(exchange.key)).await?;
     let own = serve_pointer(preset, exchange, &pointer).await?;
@@ -70,7 +70,8 @@ async fn serve_pointer(preset: &dyn Preset, exchange: &Exchange<'_>, pointer: &R
     exchange.serve_target(preset, exchange.key, pointer, &path_of).await
 }
 
-/// Returns the latest variant that could have named `manifest` too, if it names another `digest`.
+/// Finds the most recently confirmed variant that accepts the type of `manifest`. Returns it if it is newer than the
+/// requested variant, and names another `digest`.
 async fn moved_variant(exchange: &Exchange<'_>, digest: &str, manifest: &HeaderMap) -> Option<Key> {
     let variants = held_variants(exchange).await;
     let own_age = variants.iter().find(|variant| variant.key == *exchange.key)?.age;
