@@ -79,19 +79,27 @@ pub(crate) fn at_holder(options: &Options) {
         load.compare([what, "nginx"], (&[&cluster.process], &[node; 2]), (&[&nginx], &[plain; 2]), options);
     }
     let origin = Origin::start();
+    let load = Load::small(&origin, WARM_FILES, false);
+    compare_over_tls(load, &format!("small/[{:09}-{:09}]", 0, WARM_FILES - 1), "  over TLS", options);
+}
+
+/// Compares one node with nginx over HTTPS, once both have cached the paths that curl's pattern `paths` names.
+fn compare_over_tls(load: Load<'_>, paths: &str, what: &str, options: &Options) {
+    let origin = load.origin;
     let (nginx, [_, secure, ..]) = origin.proxy_cache_with("ssl_protocols TLSv1.3;");
     let pem = origin.folder().join(CERTIFICATE).display().to_string();
     fs::set_permissions(&pem, PermissionsExt::from_mode(0o600)).unwrap();
     let cluster = origin.cluster(options, &[ONE_NODE, ("DATAD_HTTP_TLS_CERT", &pem), ("DATAD_HTTP_TLS_KEY", &pem)]);
     let node = cluster.addresses()[0];
     for address in [node, secure] {
-        let all = format!("https://localhost:{}/small/[{:09}-{:09}]", address.port(), 0, WARM_FILES - 1);
+        let all = format!("https://localhost:{}/{paths}", address.port());
         assert!(
             command("curl").args(["-sf", "--noproxy", "*", "--cacert", &pem, &all]).output().unwrap().status.success()
         );
     }
-    let load = Load { scheme: "https", ..Load::small(&origin, WARM_FILES, false) };
-    load.compare(["  over TLS", "nginx"], (&[&cluster.process], &[node; 2]), (&[&nginx], &[secure; 2]), options);
+    rustix::fs::sync();
+    let load = Load { scheme: "https", ..load };
+    load.compare([what, "nginx"], (&[&cluster.process], &[node; 2]), (&[&nginx], &[secure; 2]), options);
 }
 
 /// Requests small files at all three nodes, each of which holds a third.
@@ -115,18 +123,16 @@ pub(crate) fn at_any_node(options: &Options) {
     }
 }
 
-/// Requests one large file at its holder, and at another node.
+/// Requests one large file at its holder, also over TLS, and at another node.
 pub(crate) fn large(options: &Options) {
+    compare_over_tls(Load::large(&Origin::start()), "large", "200 MiB over TLS", options);
     let origin = Origin::start();
-    fs::write(origin.root().join("large"), vec![7; LARGE_BYTES]).unwrap();
+    let load = Load::large(&origin);
     let (cluster, (nginx, [plain, secure @ ..])) = (origin.cluster(options, &[]), origin.proxy_cache());
     let ((haproxy, proxy), (holder, other)) = (haproxy(origin.folder(), &secure), cluster.keep("large"));
     assert_eq!(get(plain, "large").1, LARGE_BYTES);
     rustix::fs::sync();
-    let (load, nodes) = (
-        Load { origin: &origin, scheme: "http", script: "wrk.path = '/large'".into(), is_large: true },
-        [&cluster.process],
-    );
+    let nodes = [&cluster.process];
     load.compare(["200 MiB from a holder", "nginx"], (&nodes, &[holder; 2]), (&[&nginx], &[plain; 2]), options);
     let names = ["200 MiB from another node", "HAProxy, nginx"];
     load.compare(names, (&nodes, &[other; 2]), (&[&nginx, &haproxy], &[proxy; 2]), options);
@@ -157,6 +163,12 @@ impl<'a> Load<'a> {
             script: format!("local files, unique = {files}, {is_unique}{ZIPF}"),
             is_large: false,
         }
+    }
+
+    /// Creates the file at the origin too.
+    fn large(origin: &'a Origin) -> Self {
+        fs::write(origin.root().join("large"), vec![7; LARGE_BYTES]).unwrap();
+        Self { origin, scheme: "http", script: "wrk.path = '/large'".into(), is_large: true }
     }
 
     fn compare(&self, [what, beside]: [&str; 2], ours: Target<'_>, theirs: Target<'_>, options: &Options) {

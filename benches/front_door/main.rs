@@ -5,7 +5,7 @@
 //! | `cold` | 600 uncached files, 16 clients, one node | nginx with `proxy_cache` |
 //! | `holder` | cached files of 4 KiB, drawn by Zipf's law, at their holder | the same |
 //! | `any` | the same at all nodes | HAProxy, which picks one of three TLS ports of that nginx by the URL |
-//! | `large` | 200 MiB from its holder, and from another node | both |
+//! | `large` | 200 MiB from its holder, also over TLS, and from another node | both |
 //! | `store` | one node with `--files` small files: start time, memory, disk, eviction | none |
 //! | `validation` | `git ls-remote` with its check, and the origin's load under 200 concurrent listings | the origin, 50 ms away |
 //! | `blocks` | a cold large file, and its last 64 KiB | the origin, at 10 MiB/s per connection |
