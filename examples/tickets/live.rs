@@ -1,11 +1,20 @@
 //! Keeps the ticket shop of `shop.rs` running on three nodes, with customers, and with faults that you switch on and off.
-//! `docs/observing.md` shows how to find each of them.
+//! `docs/observing.md` explains what `doctor` finds.
 //!
 //! ```sh
 //! cargo run --no-default-features --features metrics,sqlite --example tickets_live -- target/shop   # then type a fault's name
 //! export DATAD_ADMIN_TOKEN_FILE=target/shop/admin.token
 //! datad-gossip doctor
 //! ```
+//!
+//! | fault | finding |
+//! | --- | --- |
+//! | `hang` | `handler_blocked` |
+//! | `database` | `store_failing` |
+//! | `poison` | `message_stuck`, until you discard the message |
+//! | `overload` | `actor_overloaded` |
+//! | `catalog` | `loader_failing` |
+//! | `crash` | `state_lost` |
 
 #![allow(clippy::disallowed_methods, reason = "its customers are random")]
 

@@ -1,6 +1,6 @@
 //! Writes what an actor's host needs: the enums of requests and replies, and the trait with the dispatch.
 //!
-//! The enums define what is stored. `docs/durable-actors.md` specifies that, and `tests/embed/methods/stored.rs` pins it.
+//! The enums define what is stored. The documentation of `durable` specifies that, and `tests/embed/methods/stored.rs` pins it.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};

@@ -27,6 +27,8 @@ use crate::{
 const REPETITIONS_MAX: usize = 4;
 
 /// An application in the simulator. See the [guide](crate::guide).
+///
+/// The node that loads a cached value keeps the decoded copy, as all others do. So a test sees what the encoding leaves out.
 #[derive(Clone)]
 #[must_use = "nothing runs until `sweep` is called"]
 pub struct App {
@@ -111,6 +113,9 @@ impl App {
 
     /// Adds a workload. It runs on every machine once its node has joined, and again after each restart. It ends before a graceful
     /// stop, and when the faults end; see [`Env::is_running`]. A panic fails the run.
+    ///
+    /// Tasks that it spawns end with their machine. Their destructors run then, but tasks that those spawn do not, and their panics are
+    /// ignored.
     pub fn workload(mut self, workload: impl AsyncFn(Client, Env) + Send + Sync + 'static) -> Self {
         self.application.current.workloads.push(job(workload));
         self

@@ -113,6 +113,7 @@ impl Node {
     /// is temporary unless the node was drained or is [disposable](crate::Member::is_disposable).
     /// Local data is kept. Key actors move to other nodes first; see
     /// [`NodeBuilder::handoff_timeout`].
+    /// Caches hand off their values for up to [`drain_timeout`](crate::config::NodeConfig::drain_timeout).
     pub async fn shutdown(self) {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await;
     }

@@ -14,6 +14,9 @@ use crate::{
 impl Node {
     /// Waits until this node has announced that it is serving. Cancel safe.
     ///
+    /// After a crash, a node at another address joins once the others have noticed the crash. It fails if they refuse its name for about
+    /// 25 s, or two minutes with the profile `wan`.
+    ///
     /// # Errors
     /// [`StartError::NameInUse`], [`StartError::ServesOther`], or the node failed. Shut it down or drop it.
     pub async fn serving(&self) -> Result<(), StartError> {

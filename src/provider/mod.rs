@@ -413,6 +413,10 @@ pub trait Provider: Send + Sync + 'static {
     /// update and at startup. Holders copy a newer version as soon as they learn of it, so a node that missed an update
     /// catches up. `None`, the default, means that the provider keeps no versions.
     ///
+    /// Without versions, a holder that has missed an update serves its old data until the others repeat the update for it. They remember
+    /// up to a million such copies, and forget them if they all restart without data folders. They also miss a holder whose keys the
+    /// updating node has never seen.
+    ///
     /// # Errors
     /// The version cannot be read. The data counts as of unknown age.
     async fn version(&self, key: &Key) -> Result<Option<DataVersion>, ProviderError> {

@@ -4,6 +4,8 @@
 //! stall alone proves nothing, because the origin may be slow, so the sender is probed with a short call. One late
 //! reply has no effect, and the only holder of a key is never abandoned.
 //!
+//! A download thus leaves a silent sender within 2 s, or 3 s with the profile `wan`.
+//!
 //! Probes also speed up recovery. QUIC retransmits with exponential backoff (RFC 9002, section 6.2.1), so a cut of two
 //! seconds could cost two more. A probe is new data, which is sent immediately, and its acknowledgement triggers the
 //! retransmission.

@@ -132,7 +132,7 @@ impl Env {
     }
 
     /// Returns false once the machine stops gracefully or the faults are over. A workload that has never called this is then
-    /// cancelled.
+    /// cancelled. That can hide a deadlock, so a sweep prints the number of cancelled workloads.
     ///
     /// One that has called it must return. Before a graceful stop it has ten seconds, and is cancelled after that. When the faults are
     /// over it has ten minutes, and then fails the run.
@@ -164,6 +164,7 @@ impl Env {
 
     /// Moves the date ahead at once: the database's, and `SystemTime::now` on all machines. Timers of durable actors become due, and
     /// idempotency keys expire. Sleeps, timeouts and [`Env::elapsed`] are not affected.
+    /// A timer that sets itself again fires once for each skip.
     ///
     /// # Panics
     /// It is over 1,000 years.

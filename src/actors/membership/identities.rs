@@ -19,6 +19,7 @@ use chitchat::{ChitchatId, Deserializable, Serializable};
 
 /// Bytes that all identities in a digest may take. chitchat's limit is 65,507 including their
 /// changes; 300 members with names of 40 letters take 24 KiB.
+/// A cluster thus has at most about 600 such members. Compression does not raise that, because the limit applies before it.
 pub(super) const DIGEST_BYTES_MAX: usize = 52 << 10;
 /// The most identities without a heartbeat that are remembered; more than can be admitted.
 const WAITING_MAX: usize = 2_048;

@@ -76,6 +76,7 @@ impl<K: CacheKey, V: Cacheable> CacheBuilder<K, V> {
 
     /// Sets how long after its expiry a value is served if the loader fails or is slow. Default 0.
     /// An invalidated value never is.
+    /// Failed reloads of such a value have a backoff of up to 4 s. Keys without a stale value have none.
     pub fn stale_if_error(mut self, time: Duration) -> Self {
         self.settings.stale_if_error = time;
         self
@@ -125,7 +126,7 @@ impl<K: CacheKey, V: Cacheable> CacheBuilder<K, V> {
     }
 
     /// Sets the function that returns the memory of a value in bytes, in place of the estimate. Its second argument is the size of
-    /// the encoded value. Use it if serde does not see all that a value holds, or if values share their data.
+    /// the encoded value. Use it if serde does not see all that a value holds, such as spare capacity, or if values share their data.
     pub fn weigher(mut self, weigh: impl Fn(&V, usize) -> usize + Send + Sync + 'static) -> Self {
         self.weigher.0 = Some(Arc::new(move |value, encoded_bytes| weigh(downcast_ref::<V>(value), encoded_bytes)));
         self

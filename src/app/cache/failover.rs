@@ -2,6 +2,9 @@
 //!
 //! The leader does that within its single flight. A retry that succeeds earns two more, so a sick node soon sends all its loads
 //! elsewhere. One that fails earns nothing, so a database that is down gets only a fifth more queries.
+//!
+//! If a node's loads hang, the first ones wait for `load_timeout`. Once such a load has succeeded elsewhere, later ones are also tried
+//! there after a third of `hedge_after`, which is 100 ms with the profile `lan`.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 

@@ -87,6 +87,9 @@ impl<K: CacheKey, V: Cacheable> Cache<K, V> {
     /// Removes `key` from all nodes. After this returns `Ok`, no `get` at a live member returns a value or an absence
     /// whose load began before the call. It waits for every live member, so a crash delays it until it is detected.
     ///
+    /// A node that has seeds, has met no member and may not start alone completes no invalidation: the call waits, and then times out
+    /// with the reason. If this node dies during the call, the others cache the key again once they have declared it dead.
+    ///
     /// The invalidation continues if the future is dropped. For a change that this process makes, use [`Cache::invalidate_after`].
     ///
     /// # Errors

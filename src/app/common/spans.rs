@@ -6,6 +6,10 @@
 //! ```
 //!
 //! Those belong to [traces](crate::util::trace), and are off unless a program subscribes to them. The span `actor` is for log lines.
+//!
+//! `get`, `loader` and a durable actor's `handle` have the status `Error` if they fail, and so has an `ask` that gets no reply. Reads
+//! that share a load have its span only in the first one's trace. A `KeyActor`'s own message that is ahead of a call in its mailbox may
+//! take that call's span.
 
 use tracing::{Span, error_span, field::Empty};
 

@@ -84,6 +84,7 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     /// How many handlers of messages and timers run at once on each node, such as for a pool of connections. Calls are exempt.
     /// The wait for a permit does not count towards [`HANDLER_TIMEOUT`](Durable::HANDLER_TIMEOUT). Actors whose last attempt has failed
     /// get at most half of the permits, or one.
+    /// A receiver counts as healthy until it has failed once, so give the handler's requests a timeout.
     const CONCURRENT_HANDLERS_MAX: Option<usize> = None;
     /// How long the outcome of [`ask_once`](super::DurableHandle::ask_once) is kept, by the store's clock. Choose more than your clients
     /// keep retrying, and more than the request timeout.
@@ -92,9 +93,18 @@ pub trait Durable: Default + Serialize + DeserializeOwned + Send + 'static {
     const ON_ERR: OnErr<Self::Reply> = OnErr::UNDECLARED;
     /// The fields that the ids had before an intended change, such as `"{tenant,number}"`. Copy the text from the error of a refused call.
     /// Actors with the former ids stay in the store, and actors with the new ids start empty.
+    ///
+    /// The check compares only the names and the order of fields, and skips flattened ones and those of untagged and internally tagged
+    /// enums. An id that has a row always passes. A message from a transaction that is refused stays pending.
     const FORMER_ID_FIELDS: &'static [&'static str] = &[];
     /// Returns what SQL queries see of a state in the view `datad_summaries`, as in `Some(|state| Summary::of(&state.status))`.
     /// It is called for each change. In a [`durable`](crate::durable) block, put `#[summary]` on a method instead.
+    ///
+    /// The summary is `NULL` if this function panics, if it exceeds 1 MiB, or if the database refuses it, as for a constraint of yours or
+    /// a NUL character in `jsonb`. Fix the cause, and call [`refresh_summaries`](super::DurableActors::refresh_summaries).
+    ///
+    /// `datad_actors` gets the columns `summary` and `summary_version`, and in SQLite the generated column `current_summary`.
+    /// `MemoryStore`, wrappers and stores of your own have no summaries. To test one, call its function on a state from `watch()`.
     const SUMMARY: Option<fn(&Self) -> Summary> = None;
     /// Tells the actors of this type apart. Equal ids must have the same JSON, of at most 512 bytes when [escaped](crate::key::Key::escape).
     type Id: IdType + ?Sized;

@@ -76,6 +76,9 @@ impl<D: Durable> DurableHandle<D> {
     /// [`Durable::KEY_RETENTION`]. An error of the handler is an outcome too, unless it is
     /// [temporary](super::Context::temporary). Unknown outcomes are retried until the request timeout.
     ///
+    /// A repetition counts as a waiting call, so it cancels a handler that has exceeded [`Durable::HANDLER_TIMEOUT`], and runs it again.
+    /// A handler that a shutdown cancels runs again on the next host.
+    ///
     /// # Errors
     /// See [`DurableError`]. After `NotApplied` or `Unknown`, repeat the call with the same key, which has 1 to 512 bytes.
     pub async fn ask_once(&self, key: impl AsRef<str>, request: D::Request) -> Result<D::Reply, DurableError> {

@@ -59,6 +59,7 @@ pub struct PendingMessage {
     /// When it is tried next, unless it waits for an earlier message of its sender.
     pub due: SystemTime,
     /// How often it has failed.
+    /// A running attempt counts too if the message was already due when its host took over, so that a crash is counted.
     pub failures: u32,
     /// The start of its latest error.
     pub error: Option<String>,
@@ -276,6 +277,7 @@ impl PendingMessage {
     }
 
     /// Returns its request as JSON, whatever its type.
+    /// A UUID or an IP address may be a list of bytes.
     ///
     /// # Errors
     /// The row is damaged.

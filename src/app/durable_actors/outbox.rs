@@ -50,6 +50,7 @@ pub enum SendError {
     #[error("{0}")]
     Invalid(String),
     /// Too many messages of this actor wait for this receiver. A retry helps once it has handled some.
+    /// A host learns their number from each save, so the calls before that save may exceed the limit.
     #[error("{QUEUE_LENGTH_MAX} messages of this actor already wait for {0}; list its pending messages to see why")]
     Full(String),
 }

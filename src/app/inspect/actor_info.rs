@@ -38,6 +38,7 @@ pub struct StoredState {
     /// The [`VERSION`](crate::Durable::VERSION) of the type that has saved it.
     pub type_version: u16,
     /// Its value. What JSON lacks is a string: a map key that is none, a number that is not finite, and an integer beyond 64 bits.
+    /// In a state of another `VERSION`, a UUID or an IP address may be a list of bytes.
     pub json: serde_json::Value,
 }
 

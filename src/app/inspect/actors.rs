@@ -29,7 +29,8 @@ use crate::{
 /// The actors of one type, for tools that know only its name. Cheap to clone. None of its calls starts an actor.
 ///
 /// The id of a durable actor is given as JSON. Text that is no JSON stands for a string, and so does other text without quotes if only
-/// that actor exists. The id of a key actor is its key, or the text that [`Key::escape`] has made the key of.
+/// that actor exists. Its fields may have any order.
+/// The id of a key actor is its key, or the text that [`Key::escape`] has made the key of.
 #[derive(Debug, Clone)]
 pub struct Actors {
     client: Client,

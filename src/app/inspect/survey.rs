@@ -1,4 +1,5 @@
 //! Asks the members about their caches and actors. Reports are requested on demand, so they are current and add no gossip.
+//! Observers are not asked, so their reads show only in their own metrics.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

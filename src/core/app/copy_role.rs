@@ -3,6 +3,8 @@
 //! Readers' copies are evicted first, then replicas, and the leader's copies last. So a cluster loads a key again only when one copy
 //! of each no longer fits. The first two keep a minimum share. Without it, a cache with more keys than room would fetch its hottest
 //! keys for each read, and load them again after a crash. A share that is not used is free for the others.
+//!
+//! Each node evicts by its own use, so a leader does not learn of the hits at other nodes.
 
 use std::ops::Index;
 

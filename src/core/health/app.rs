@@ -338,6 +338,7 @@ fn worst_incident<'a>(
     Some((node, worst, others))
 }
 
+/// A recent failure is a warning, and becomes a note once the operation works again.
 fn severity_of(incident: &Incident) -> Severity {
     if incident.is_current { Severity::Warning } else { Severity::Note }
 }

@@ -4,6 +4,8 @@
 //! *grace period*, which a suspected member gets before it counts as dead (Dadgar et al., "Lifeguard: Local Health
 //! Awareness for More Accurate Failure Detection", 2018). A node that stays late also limits the requests that it
 //! starts in each round. A punctual node has no grace period and no limit.
+//!
+//! So a cluster stays together while an application's tasks wait seconds for their turn; `tests/embed/overload.rs` checks that.
 
 use crate::config::Profile;
 use std::time::Duration;
@@ -15,6 +17,7 @@ const GRACE_PER_LAG: u32 = 8;
 /// Each round takes this fraction of the interval off the grace period.
 const RECOVERY_DIVISOR: u32 = 4;
 /// The longest grace period. It must end while gossip still carries the suspected member.
+/// That is 6.4 s with the profile `lan`, and 32 s with `wan`.
 const GRACE_ROUNDS_MAX: u32 = 32;
 /// A gap between two rounds counts as a stall from this many intervals on. That is the length of a cache's lease.
 const STALL_ROUNDS: u32 = 4;

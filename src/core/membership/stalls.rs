@@ -35,6 +35,7 @@ const DECISION_ROUNDS: u32 = 10;
 const TRUST_ROUNDS: u32 = 50;
 /// How many rounds without a stall a node needs before it comes back. The number doubles each time that the node steps aside again.
 const QUIET_ROUNDS: u32 = 150;
+/// The quiet period thus grows from 30 s to at most 16 minutes in a data centre.
 const DOUBLINGS_MAX: u32 = 5;
 
 /// Who can do this node's work, according to its view.

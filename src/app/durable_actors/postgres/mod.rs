@@ -81,6 +81,13 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 ///
 /// `docs/stores.md` describes the URL, the grants and failover.
 ///
+/// # Tables
+///
+/// Existing tables may have any collation. Once the two tables for messages are created, a running node notices them within 30 s.
+///
+/// The store fails if the role lacks a right on one of those, if only one exists, or if they have disappeared. A node that starts
+/// then runs no calls. A running node hosts only if no other one can, and [`Context::delete`](super::Context::delete) fails its call.
+///
 /// # Batches and timeouts
 ///
 /// Concurrent calls share a statement, of up to 256 rows and 4 MiB.
@@ -111,6 +118,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 ///
 /// - A second `host`, `hostaddr` or `port` with another value is refused, as in `postgres://one/shop?host=two`. Separate servers by commas.
 ///   Each has 5 s to connect, or `connect_timeout`.
+/// - Variables for the server, the role and the schema are not read, such as `PGHOST`, `PGPORT`, `PGUSER`, `PGPASSWORD` and `PGDATABASE`.
 /// - Options that the store already meets are accepted, such as `gssencmode=disable`.
 /// - `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT`, `PGSSLKEY`, `PGCHANNELBINDING` and `PGREQUIRESSL` apply if the URL lacks their option, but not
 ///   to your own pool.
@@ -163,6 +171,7 @@ struct BatcherPair<R: Request> {
 impl PostgresStore {
     /// Connects with up to 16 connections. `url` is such as `postgres://user:password@host/database?sslmode=verify-full`, or
     /// `host=... user=...`. Variables such as `PGSSLMODE` and `PGSSLROOTCERT` apply where it says nothing.
+    /// Each tokio runtime that uses the store has its own 16 connections.
     ///
     /// # Errors
     /// The URL or such a variable is invalid, no primary server can be reached, or the table cannot be created.

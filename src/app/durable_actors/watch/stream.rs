@@ -42,6 +42,8 @@ const IN_HANDLER: &str =
 ///
 /// A slow consumer skips to the newest state. The stream goes on after an error, unless that is [`WatchError::Invalid`], and ends with
 /// its node.
+///
+/// Fields that this node's type lacks are dropped. A node without a direct connection to the actor's host asks for the state every 2 s.
 #[must_use = "a stream does nothing unless it is polled"]
 pub struct Watch<D> {
     handle: DurableHandle<D>,

@@ -20,6 +20,7 @@ use crate::{
 const DEAD_LISTED: Duration = Duration::from_secs(600);
 /// The same after a goodbye. It outlasts the gossip about that member, and the calls that wait for its restart.
 const LEFT_LISTED: Duration = Duration::from_secs(90);
+/// How long the address of an unlisted member is probed. A partition that is shorter than this heals.
 const PROBED_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Roster {
