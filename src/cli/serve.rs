@@ -250,6 +250,7 @@ fn make_private(plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// Connections that may wait to be accepted. Tokio's 128 overflow in a burst, and a client then tries again after a second.
+/// Linux caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
 async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {

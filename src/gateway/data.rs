@@ -163,7 +163,7 @@ async fn route(
     if state.client_limits.limits_new_keys() {
         let refusal = QuotaRefusal::default();
         let quota = fetch_quota(state, &principal.caller, refusal.clone());
-        // A mirror charges for the keys that it actually requests.
+        // A mirror charges for the keys that it actually requests. A split file counts once, not for each block.
         if mount.is_none() && !state.client.is_held_or_fetching(key) {
             let charged = if state.client.is_repository(key) {
                 state.client_limits.new_repository(key, &*quota.0)

@@ -99,6 +99,7 @@ impl FileVersion {
 
 impl BlockMap {
     /// Divides a file into blocks of at least `block_bytes`. Returns `None` if their keys would be too long.
+    /// The file's key and its percent-encoded `ETag` may have about 460 bytes together.
     pub(crate) fn new(version: FileVersion, block_bytes: u64) -> Option<Self> {
         let block_bytes = block_bytes.max(version.size.div_ceil(BLOCKS_MAX));
         let longest = version.block_name(&(version.size..version.size));

@@ -3,6 +3,8 @@
 //! A node that listens on all interfaces advertises its address on the route to the other nodes. While a machine boots,
 //! names may not resolve and routes may be missing. The node then starts on a *provisional* loopback address, and
 //! connects to no other machine with it. It keeps checking its routes, and takes a new incarnation when its address changes.
+//!
+//! A node advertises only one address, so all members need an address family in common.
 
 use std::{
     io,

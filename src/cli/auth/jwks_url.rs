@@ -1,5 +1,5 @@
-//! Downloads a JWT issuer's keys. Whoever controls the response can sign tokens, so it must come over TLS or from this
-//! machine.
+//! Downloads a JWT issuer's keys. Anyone who controls the response can sign tokens, so it must come over TLS or from this
+//! machine. TLS trusts the system's CAs, or those in `SSL_CERT_FILE`.
 
 use std::{fmt, io};
 

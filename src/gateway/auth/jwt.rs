@@ -122,7 +122,7 @@ impl Verifier {
         Token::decode(token).is_some_and(|token| token.is_for(&self.audience))
     }
 
-    /// Verifies `token` at the time `unix_ms`.
+    /// Verifies `token` at the time `unix_ms`. One with a missing or empty `sub` is rejected.
     pub(super) fn verify(&self, token: &str, keys: &KeySet, unix_ms: u64) -> Result<Verified, TokenError> {
         let token = Token::decode(token).ok_or(TokenError::Unknown)?;
         let claims = &token.claims;

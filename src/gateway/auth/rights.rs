@@ -176,6 +176,7 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// Reads the valid parts of each file, and adds an error for each file that is unreadable or partly invalid.
+    /// An invalid JWKS file leaves no keys, so all JWTs are rejected.
     fn read(
         files: &RightsFiles,
         jwt: Option<&JwtConfig>,

@@ -23,6 +23,7 @@ use crate::{
     providers::origin::{client::chunks, error::OriginError},
 };
 
+/// How much of the text of a refusal is passed on. None is if the request had credentials, a signed query or a token in its path.
 const REASON_BYTES_MAX: usize = 1_024;
 const REASON_TIMEOUT: Duration = Duration::from_secs(5);
 /// A path segment of this length may be a token.

@@ -32,6 +32,9 @@ struct Borrowed;
 
 impl Site {
     /// Returns whether `name` should be served from shared content.
+    ///
+    /// A name keeps a copy of its own if it has one, as after a pin or an update of that name before its first download. It also
+    /// gets one if a prefix within the mirror sets its replicas or origin limits.
     pub(super) fn shares(&self, name: &Key) -> bool {
         let is_plain = !self.prefix.is_empty() && base_name(name) == name.as_str();
         is_plain

@@ -18,6 +18,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 impl Exchange<'_> {
     /// Returns whether the requested key must not be served as stale. Immutable content cannot be out of date.
+    /// An offline node refuses nothing. A name that `deleted=keep` serves after its removal counts as stale.
     pub(super) fn refuses_stale(&self) -> bool {
         self.site.stale == StalePolicy::Refuse
             && self.policy.is_mutable(self.key)

@@ -2,6 +2,8 @@
 //!
 //! A lock file outlives the listing of its releases. So a lower tier asks for such a file by its URL, and verifies it by the digest
 //! of the upstream's copy. A real origin has no such URLs, so this needs the upstream's [mark](crate::provider::tier::is_marked).
+//!
+//! Such a file has no publication time. So a minimum age refuses it, unless its copy is at least that old.
 
 use std::sync::MutexGuard;
 

@@ -19,6 +19,9 @@
 //!
 //! If the second attempt finds that the origin has replaced the content, the body fails as [`replaced`] at once. New clients would
 //! otherwise join a download that is both stalled and outdated.
+//!
+//! The second attempt is part of the same call, so it takes no further slot and does not count against `origin_limits`. git's
+//! keep-alive packets count as bytes, except where the git process downloads, as over ssh or with protocol version 0.
 
 use std::time::Duration;
 

@@ -23,6 +23,9 @@ pub(crate) fn is_complete(status: StatusCode, headers: &HeaderMap) -> bool {
 }
 
 /// Returns whether a server or proxy has replaced the file with a page, usually a sign-in form.
+///
+/// That is HTML after a redirect or with status 203, for a name with another extension than that of a page. So is HTML after a
+/// redirect through a URL with a sign-in word that the requested URL lacks.
 pub(super) fn is_substitute_page(requested: &Url, redirects: &[Url], status: StatusCode, headers: &HeaderMap) -> bool {
     let is_indirect = !redirects.is_empty() || status == StatusCode::NON_AUTHORITATIVE_INFORMATION;
     let expects_other_type = !requested.path().ends_with('/')

@@ -1,4 +1,6 @@
 //! Requests a range from the origin if a running download is still far from it, such as the footer of a Parquet file.
+//!
+//! Such a range is downloaded twice. Clients do not share it, and the operator's `origin_limits` do not apply to it.
 
 use futures::TryStreamExt;
 use headers::{HeaderMapExt, LastModified};

@@ -2,6 +2,9 @@
 //!
 //! An item is a match with its context. Lines that an earlier match has already shown are its `extra`, which a page shows only
 //! for its first match.
+//!
+//! git loads each file whole, even a binary one that it then skips. So one large file can exceed its memory limit, unless `path`
+//! leaves it out.
 
 use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 

@@ -6,6 +6,9 @@
 //! ```
 //!
 //! If anything is unusual, `git clone` creates the mirror instead.
+//!
+//! A full clone of only some branches waits for the mirror. So does one that arrives after the pack cache has dropped the start of
+//! the pack.
 
 use std::collections::BTreeSet;
 

@@ -7,6 +7,8 @@
 //!
 //! Invariant: a download is registered under the lock of the references, and ends after its commit. So a task that holds that lock
 //! finds each tip either in the references or in a download, unless nobody has it.
+//!
+//! A tip is downloaded with its history, so a shallow fetch that waits for it also waits for the earlier commits of its push.
 
 use std::{collections::BTreeSet, time::Duration};
 

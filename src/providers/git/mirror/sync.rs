@@ -179,6 +179,8 @@ impl Mirrors {
     }
 
     /// Commits the rest of a listing, whose objects are all here.
+    ///
+    /// Fails if a mirrored reference has moved to a broken commit, so that its listings fail rather than show the old tip.
     async fn conclude(
         &self,
         key: &Key,

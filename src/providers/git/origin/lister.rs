@@ -5,6 +5,8 @@
 //! | smart HTTP | one `ls-refs` request | one request in protocol version 0 |
 //! | ssh, local | `ls-refs` through `git upload-pack` | `git ls-remote` |
 //! | others, or if that fails | `git ls-remote` | `git ls-remote` |
+//!
+//! A listing takes about 65 bytes for each reference.
 
 use std::{sync::MutexGuard, time::Duration};
 

@@ -1,4 +1,7 @@
 //! Builds the ssh command for git. Keys, known hosts and proxies come from ssh's own configuration. Pure.
+//!
+//! Each command opens a connection, unless that configuration shares one with `ControlMaster`. Commands beyond the server's
+//! `MaxSessions` then still open their own.
 
 use std::{ffi::OsString, path::Path};
 

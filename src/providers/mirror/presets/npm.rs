@@ -179,7 +179,7 @@ fn resolve_endpoint(path: &str) -> Option<String> {
     }
 }
 
-/// Sends an audit to the origin. Its response is not cached.
+/// Sends an audit to the origin. Its response is not cached. While the origin is down, it fails within a second.
 async fn forward_audit(exchange: &Exchange<'_>) -> Reply {
     let Exchange { site, cluster, key, .. } = exchange;
     let content = [header::CONTENT_TYPE, header::CONTENT_ENCODING];

@@ -82,6 +82,7 @@ async fn images(site: &Site, repository: &str, target: &str) -> Option<Vec<(Stri
 }
 
 /// Returns the path of a manifest or a config that is not held, for a platform that `older` has. Layers are too large for a probe.
+/// So if the origin limits only the layers, one pull fails before the tag falls back.
 pub(super) async fn missing_part(site: &Site, repository: &str, target: &str, older: &str) -> Option<String> {
     let used = holdings(site, repository, older, &Holdings::default()).await?.complete;
     let Some(images) = images(site, repository, target).await else {
