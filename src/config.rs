@@ -103,7 +103,8 @@ pub struct NodeConfig {
     #[serde(with = "humantime_serde")]
     pub fetch_stall_timeout: Duration,
     /// How long a request waits for the origin to confirm that a copy is current. After that, the copy counts as stale. This
-    /// does not limit the update that follows if the origin reports a change.
+    /// does not limit the update that follows if the origin reports a change. It is capped at a third of `request_timeout`, and counts
+    /// twice with several nodes, because others then try the check.
     ///
     /// By default, requests for repositories, files and mirrors wait until the origin has responded or failed, and others for 3 s.
     #[serde(with = "humantime_serde")]
@@ -137,7 +138,7 @@ pub struct NodeConfig {
     /// How long copies are kept after a refresh finds a key deleted at its origin. Default 0: forever. The timer
     /// restarts with the refreshing node. Pinned keys and keys that the origin denies are never dropped. Neither is a
     /// key if at least three keys of its origin, and over half of a sample, are missing: forges respond with 404 to a
-    /// token that has lost its access.
+    /// token that has lost its access. If the provider lacks `is_at_origin`, set it above the refresh interval.
     #[serde(with = "humantime_serde")]
     pub drop_deleted: Duration,
     /// The period in which a node reads all its data once to detect corruption. Default 30 days. With 0, data is only

@@ -1,8 +1,16 @@
 #!/bin/sh
-# Mirrors Mercurial repositories (hg 6.0 or later). The key org/repo is $ORIGIN/org/repo. On each machine, run:
+# Mirrors Mercurial repositories (hg 6.0 or later). The key org/repo is $ORIGIN/org/repo. On each machine, run as one user:
 #   examples/exec/hg.sh serve DATA/exec 9000 &
 #   ORIGIN=https://hg.example.org datad-gossip serve --data DATA ... \
-#     --exec examples/exec/hg.sh --key-depth 2 --data-url http://127.0.0.1:9000/
+#     --exec examples/exec/hg.sh --key-depth 2 --data-url http://127.0.0.1:9000/ --refresh 1m
+# Clients then use:
+#   hg clone http://NODE/org/repo
+#   curl http://NODE/org/repo/raw-file/tip/README
+#   curl -O http://NODE/org/repo/archive/tip.tar.gz
+#   datad-gossip update org/repo --wait    # after a push, instead of waiting for the refresh
+#
+# Mirrors accept no pushes, and keep changesets that the origin strips. `hg serve` lists the node's repositories for each request,
+# so it slows down with their number. A raw file's path must also be a valid key: no component may start with a dash.
 set -eu
 export HGPLAIN=1
 

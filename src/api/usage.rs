@@ -118,7 +118,8 @@ pub struct UsageCounts {
     pub errors: u64,
     /// Body bytes of successful responses.
     pub served_bytes: u64,
-    /// Bytes received from origins, counted when a fetch ends.
+    /// Bytes received from origins, counted when a fetch ends. For git, it is the growth of the objects. It leaves out `--exec`,
+    /// revalidations, and blocks that no node can store.
     pub fetched_bytes: u64,
 }
 

@@ -1,7 +1,8 @@
 //! Detects a loop of origins before a lower tier's request joins a single flight, where it would wait for itself.
 //!
 //! The entry node sends the request's chain to the nodes that may contact the origin for it. Each one either finds its own id
-//! there, or forwards the chain to the origin. Other clients' requests, and hits, never get here.
+//! there, or forwards the chain to the origin. Other clients' requests, and hits, never get here. So if clients request the
+//! same key at two points of a loop at the same moment, they may get a timeout instead of 508.
 
 use std::time::Duration;
 

@@ -6,6 +6,7 @@
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- first    # the CPU time of a first call on ten nodes
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- idle     # the memory of an idle actor
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- memory   # the same for an actor in memory
+//! cargo run --release --manifest-path benches/durable/Cargo.toml -- watched  # the same for a watched actor, with its stream
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- watch    # how soon watchers see a write
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- river    # messages from transactions, against River's jobs
 //! cargo run --release --manifest-path benches/durable/Cargo.toml -- summary  # saves with a summary, and without
@@ -106,13 +107,14 @@ async fn main() -> anyhow::Result<()> {
         Some("first") => compare_first_calls().await,
         Some("idle") => measure_idle_actors().await,
         Some("memory") => measure_actors_in_memory().await,
+        Some("watched") => measure_watched_actors().await,
         Some("watch") => watch::measure(&Postgres::start().url()).await,
         Some("river") => river::compare().await,
         Some("summary") => summaries::compare().await,
         Some("serve") => bank::serve().await,
-        _ => {
-            anyhow::bail!("it takes one of `rate`, `first`, `idle`, `memory`, `watch`, `river`, `summary` and `serve`")
-        }
+        _ => anyhow::bail!(
+            "it takes one of `rate`, `first`, `idle`, `memory`, `watched`, `watch`, `river`, `summary` and `serve`"
+        ),
     }
 }
 
@@ -238,6 +240,27 @@ async fn measure_actors_in_memory() -> anyhow::Result<()> {
     let before = resident_bytes()?;
     start(0..ACTORS).await?;
     println!("{} bytes for each of {ACTORS} actors in memory", (resident_bytes()? - before) / ACTORS);
+    Ok(())
+}
+
+async fn measure_watched_actors() -> anyhow::Result<()> {
+    const ACTORS: u64 = 10_000;
+    let store = MemoryStore::default();
+    let cluster =
+        Cluster::with_config(3, NodeConfig::default(), move |_, node| node.durable::<Account>(store.clone())).await?;
+    let watch = async |ids: Range<u64>| {
+        let mut streams = Vec::new();
+        for id in ids {
+            let mut stream = cluster.client(0).durable::<Account>(&id).watch();
+            stream.wait_for(|_| true).await?;
+            streams.push(stream);
+        }
+        anyhow::Ok(streams)
+    };
+    let _first = watch(ACTORS..ACTORS + 1_000).await?;
+    let before = resident_bytes()?;
+    let _streams = watch(0..ACTORS).await?;
+    println!("{} bytes for each of {ACTORS} watched actors", (resident_bytes()? - before) / ACTORS);
     Ok(())
 }
 

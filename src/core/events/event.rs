@@ -18,8 +18,17 @@ pub struct Event {
     pub node: NodeName,
     /// Its time on that node's clock, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What kind of event it is, such as `copied`. The page on operations lists all kinds; later versions may add
-    /// some.
+    /// What kind of event it is. Later versions may add some.
+    ///
+    /// - A copy is new or updated: `fetched`, `copied`, `found`, `refreshed`
+    /// - A copy is gone: `trimmed` (surplus), `evicted` (full disk), `forgotten`, `lost` (missing data)
+    /// - A fetch or a refresh has failed, or a copy is damaged: `failed`, `refresh_failed`
+    /// - Intents: `pin`, `unpin`, `forget`, `deny`, `undeny`, `intents_taken_over`
+    /// - The origin lacks or denies a held key, or serves it again: `origin_removed`, `origin_restored`
+    /// - An admin request, with its sender: `change`, `change_refused`
+    /// - Members: `member_joining`, `member_serving`, `member_leaving`, `member_away`, `member_draining`, `member_left`, `member_dead`
+    /// - The cluster: `repairs_held`, `repairs_resumed`, `settings_differ`, `settings_agree`
+    /// - The node: `started`, `scanned`, `disk_full`, `disk_has_room`, `stopping`, `handoff_incomplete`
     pub event: Cow<'static, str>,
     /// The key that it is about, if it is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

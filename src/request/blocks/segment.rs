@@ -168,7 +168,7 @@ async fn checked_from_origin(
     Ok(Opened { body: provider::full(wanted), is_confirmed })
 }
 
-/// Reads from the origin, within its own rate limit and the operator's.
+/// Reads from the origin, within its own rate limit and the operator's. The limit on concurrent updates does not apply.
 async fn from_origin(shared: &Shared, Segment { block, range }: &Segment) -> Result<Opened, DirectFailure> {
     let origins = &shared.routing.origins;
     let limit = shared.context.config.request_timeout;

@@ -6,6 +6,7 @@
 //! ```
 //!
 //! A fetch whose response does not start with the pack waits without progress messages: the protocol has none there.
+//! git shows them from version 2.26 on.
 
 use std::time::Duration;
 
