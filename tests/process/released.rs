@@ -116,6 +116,11 @@ async fn data_folders_of_0_7_0_open_without_the_origin() {
     check_data_folders("0.7.0").await;
 }
 
+#[tokio::test]
+async fn data_folders_of_0_8_0_open_without_the_origin() {
+    check_data_folders("0.8.0").await;
+}
+
 fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::servers::execute;
 use crate::{common::eventually, durable::host, postgres::Postgres};
 
-const RELEASES: [&str; 2] = ["0.6.0", "0.7.0"];
+const RELEASES: [&str; 3] = ["0.6.0", "0.7.0", "0.8.0"];
 
 /// Unless it `ACCEPTS` credits, its messages and timers stay pending.
 #[derive(Default, Serialize, Deserialize)]
