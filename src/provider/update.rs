@@ -76,7 +76,6 @@ pub struct UpdateContext {
     /// Whether the first copy may be [partial](super::Scoped::is_partial).
     pub(crate) may_be_partial: bool,
     /// Whether a built-in provider that gets this update is behind a wrapper without `Provider::inner`.
-    #[cfg_attr(not(any(feature = "files", feature = "git")), expect(dead_code))]
     pub(crate) hides_built_in: bool,
     /// Whether serving from the local copy has failed.
     pub(crate) is_suspect: bool,

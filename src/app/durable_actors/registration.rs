@@ -58,7 +58,7 @@ impl Service for DurableType {
                 self.settings.protocol.name()
             ),
             range: "`const ON_ERR: OnErr<Self::Reply> = OnErr::UNDO`, with which a call that replies with `Err` saves nothing, or \
-                `OnErr::KEEP`, with which it saves its changes, messages and timers",
+                `OnErr::KEEP`, with which it saves its changes, messages and timers (import `datad_gossip::durable_actors::OnErr`)",
         })
     }
 
