@@ -45,6 +45,7 @@ fn a_sweep_that_was_ended_goes_on_and_its_results_are_on_file() {
 }
 
 #[test]
+#[ignore = "`tests/long seeds` runs it"]
 fn a_guided_sweep_runs_as_many_seeds_as_were_asked_for_and_names_each_that_fails() {
     let place = tempfile::tempdir().unwrap();
     let sweep = || run(place.path(), "sweep --guided --seeds 1..4 --minutes 0.05 --junit all.xml");

@@ -30,6 +30,7 @@ pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "it takes much CPU time; tests/long runs it"]
 async fn a_repository_of_a_hundred_megabytes_passes_through_processes_that_stay_small() {
     let upstream = Upstream::start().await;
     let blobs: Vec<(String, Vec<u8>)> =
@@ -73,6 +74,7 @@ const KEPT_MIB_MAX: u64 = 50;
 const REST: Duration = Duration::from_secs(60);
 
 #[tokio::test]
+#[ignore = "it takes much CPU time; tests/long runs it"]
 async fn memory_comes_back_when_clients_that_read_nothing_have_gone() {
     let upstream = Upstream::start().await;
     upstream.put_file("big", noise(7, 4 << 20), "application/octet-stream");

@@ -121,8 +121,9 @@ manual() {
 # The tests of processes about data, again where etcd coordinates.
 etcd() {
   about='damage|events|examples|fairness|files|git|large|origins|record|versions'
+  under_load='(death|drain)::(clones_succeed|parts_of_files)'
   build_tests
-  TEST_COORDINATION=etcd run_tests default -E "binary(process) & test(/^($about)::/) - test(events::a_thousand)"
+  TEST_COORDINATION=etcd run_tests default -E "binary(process) & test(/^(($about)::|$under_load)/) - test(events::a_thousand)"
 }
 
 # A rolling upgrade from the last release and its rollback, under load: mirrors, repositories, caches and both kinds of actors.
@@ -182,7 +183,7 @@ seeds() {
   build_simulator
   sweeps 1..101 1..13
   ignored_tests 'test(tickets::money_and_seats_are_conserved_in_300_seeds) | test(methods::refusals_and_upgrades_hold_in_100_seeds)'
-  ignored_tests 'test(stall_model::)'
+  ignored_tests 'test(stall_model::) | test(a_guided_sweep_runs)'
 }
 
 # Thousands of seeds, and hundreds of histories.
@@ -374,6 +375,11 @@ field() {
   build_program
   install_clients
   tests/field --program "$program" --skip=workflows --skip=tiers "${untimed_field_parts[@]/#/--skip=}"
+}
+
+# The memory of processes with a large repository, and after clients that read nothing.
+memory() {
+  ignored_tests 'binary(process) & test(/^memory::/)'
 }
 
 # A git pack that is damaged right after a check.
