@@ -124,7 +124,7 @@
 //!
 //! A program that stores no data can join as an observer with [`Client::join`], and still gets local lookups. Observers
 //! subscribe to two members instead of gossiping, so the member limit does not apply. [`Client::members`] does not list
-//! them; [`Status::observers`] counts those of one node. With etcd, observers are members.
+//! them; [`admin::Status::observers`] counts those of one node. With etcd, observers are members.
 //!
 //! An observer has no provider, so it treats a request's path as the key. Use [`Client::with_key_of`] if they
 //! differ, as they do for git.

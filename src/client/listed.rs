@@ -25,7 +25,7 @@ const SIZES_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Condition {
-    /// The key has this state on a live node. `Failed` includes keys with an [origin problem](crate::OriginProblem).
+    /// The key has this state on a live node. `Failed` includes keys with an [origin problem](crate::admin::OriginProblem).
     On(HoldingState),
     /// The key has extra replicas because of its request rate.
     Hot,
