@@ -10,7 +10,7 @@
 //! reader sees half of it. With hashed names, a key never becomes a path, `a` and `a/b` do not conflict, and entries
 //! spread over many directories.
 //!
-//! The subfolder `held` marks a directory as a store. Without it, files in the other folders are somebody else's, and are never deleted.
+//! The subfolder `held` marks a directory as a store. Without it, files in the other folders belong to another program, and are never deleted.
 
 use std::{
     ffi::OsStr,

@@ -28,7 +28,7 @@ use crate::{
     world::Machine,
 };
 
-/// The longest chain of messages that cause each other while the clock stands still. A longer chain counts as an endless loop.
+/// The longest chain of messages that cause each other without an advance of the clock. A longer chain counts as an endless loop.
 const GENERATIONS_MAX: usize = 10_000;
 
 /// One real node on a [`MemoryStore`] whose clock moves only when the test says so. See the [guide](crate::guide::durable_actors#tests).

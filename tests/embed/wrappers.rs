@@ -114,7 +114,8 @@ async fn a_wrapper_of_git_without_inner_fails_the_suite() {
 
 /// Returns the content of the file `a`, through a node whose provider wraps a directory.
 async fn read_through(wrap: fn(Arc<dyn Provider>) -> Arc<dyn Provider>) -> Result<Bytes, String> {
-    let (origin, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let origin = tempfile::tempdir().unwrap();
+    let data = tempfile::tempdir().unwrap();
     std::fs::write(origin.path().join("a"), "content").unwrap();
     let files = Files::open(FilesConfig::new(origin.path().to_str().unwrap(), data.path())).unwrap();
     let provider = wrap(Arc::new(files));
