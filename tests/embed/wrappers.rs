@@ -134,6 +134,17 @@ async fn a_node_stores_no_copy_that_a_wrapper_would_keep_it_from_checking() {
 }
 
 #[tokio::test]
+async fn a_node_stores_no_copy_of_a_hidden_mirror() {
+    let data = tempfile::tempdir().unwrap();
+    let config = MirrorConfig::new(MirrorKind::Npm, FilesConfig::new("http://127.0.0.1:1", data.path()));
+    let provider = Arc::new(Hiding(Arc::new(Mirror::open(config).unwrap())));
+    let key = provider.0.key_of_request(&"/npm/a".parse().unwrap()).unwrap();
+    let cluster = Cluster::start(1, move |_, node| node.provider(provider.clone())).await.unwrap();
+    let error = cluster.client(0).update(&key).await.unwrap_err().to_string();
+    assert!(error.contains("Provider::inner"), "{error}");
+}
+
+#[tokio::test]
 async fn the_plan_of_a_mirror_agrees_with_its_methods_and_yields_to_a_wrapper() {
     for (kind, paths) in [
         (MirrorKind::Npm, ["@a%2fb", "@a/b/-/b-1.0.0.tgz", "-/whoami", "-/v1/search?text=a"]),

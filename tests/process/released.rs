@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::harness::{Checkout, Cluster, QUICK, Serve, Upstream, get, send};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+const WITHOUT_REMOVALS: [&str; 7] = ["0.2.0", "a1892a8", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 async fn document(node: &Serve, path: &str) -> Value {
     serde_json::from_slice(&get(node.http, path).await.unwrap().body).unwrap()
@@ -48,6 +49,10 @@ async fn check_content(node: &Serve, release: &str, name: &str) {
         let layer = "/v2/app/blobs/sha256:bc4a71180870f7945155fbb02f4b0a2e3faa2a62d6d31b7039013055ed19869a";
         assert_eq!(get(node.http, layer).await.unwrap().text(), "package");
         assert!(get(node.http, "/pypi/simple/bad/").await.unwrap().text().contains("malware"));
+    }
+    if name == "files" && !WITHOUT_REMOVALS.contains(&release) {
+        assert_eq!(get(node.http, "/deleted").await.unwrap().status, 404);
+        assert_eq!(document(node, "/-/keys?state=deleted").await[0]["key"], "deleted");
     }
     let keys = document(node, "/-/keys").await.to_string();
     assert!(keys.contains(&format!("\"{pinned}\"")) && !keys.contains("forgotten"), "{name}: {keys}");

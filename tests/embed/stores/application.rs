@@ -93,14 +93,14 @@ impl ChangedOrder {
 
 /// The application's access to its database.
 #[derive(Clone, Copy)]
-enum Database<'a> {
+pub(super) enum Database<'a> {
     Postgres(&'a str),
     Sqlite(&'a Path),
 }
 
 impl Database<'_> {
     /// Returns the first column.
-    async fn query(self, sql: &str) -> Vec<Option<String>> {
+    pub(super) async fn query(self, sql: &str) -> Vec<Option<String>> {
         match self {
             Self::Postgres(url) => {
                 let messages = client(url).await.simple_query(sql).await.unwrap();
@@ -122,7 +122,7 @@ impl Database<'_> {
         self.query(&format!("SELECT summary->>'name' FROM datad_summaries WHERE actor = 'plan' AND id = '{id}'")).await
     }
 
-    async fn send(self, message: &PreparedMessage, commits: bool) -> anyhow::Result<SentMessage> {
+    pub(super) async fn send(self, message: &PreparedMessage, commits: bool) -> anyhow::Result<SentMessage> {
         match self {
             Self::Postgres(url) => {
                 let mut client = client(url).await;
