@@ -5,8 +5,8 @@ publish() {
   echo "demo-$1.tar" >>"$ROOT/releases"
 }
 
-# The list still names the files, as a lock file would.
-remove() { rm "$ROOT"/demo-*.tar; }
+# The list still names the file, as a lock file would. The loss of all versions would be most of the origin, which counts as an outage.
+remove() { rm "$ROOT/$(tail -1 "$ROOT/releases")"; }
 
 get() { curl --silent --show-error --user "ci:$TOKEN" "$URL/$1" "${@:2}"; }
 
