@@ -77,6 +77,12 @@ impl Refreshes {
         self.deleted.get(key).map(|since| *self.returned.get(key).unwrap_or(since))
     }
 
+    /// Whether the upstream has ever lacked the key while a node held it.
+    #[must_use]
+    pub fn was_deleted(&self, key: &Key) -> bool {
+        self.deleted.contains_key(key) || self.returned.contains_key(key)
+    }
+
     /// Checks a refresh that `node` begins at `now`.
     ///
     /// # Errors

@@ -48,7 +48,7 @@ pub struct Begun {
     pub key: Key,
     /// Whether a node decided it by itself, to restore or to move a replica.
     pub by_itself: bool,
-    /// Whether a client waits for the key and the upstream is asked for it.
+    /// Whether a client waits for the key and the upstream is asked for it, other than whether a deleted key has returned.
     pub fetched: bool,
     /// Whether the key is on the machine's disk, and no client has ever asked for an update of it.
     pub is_needless: bool,

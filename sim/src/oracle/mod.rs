@@ -421,7 +421,9 @@ impl Oracle {
         truth.blame(truth.may_take(machine, key));
         let by_itself = matches!(reason, UpdateReason::Repair | UpdateReason::Rebalance);
         let demanded = truth.updates.get(key).is_some_and(|times| recent(times, now) > 0);
-        let fetched = upstream && reason == UpdateReason::Request && !demanded;
+        // Before a holder serves a deleted key again, it asks the upstream whether that has returned.
+        let is_recheck = truth.holds(machine, key) && truth.refreshes.was_deleted(key);
+        let fetched = upstream && reason == UpdateReason::Request && !demanded && !is_recheck;
         let name = truth.names[machine].clone();
         if upstream {
             let judged = truth.stays_forgotten.check(machine, &name, key, reason);

@@ -74,6 +74,13 @@ impl Truth {
         self.can_serve(machine, key) && gone.is_none_or(|at| *at < since)
     }
 
+    /// Whether a machine still has its copy from before the key was forgotten. The removal may wait behind any number of updates.
+    #[must_use]
+    pub fn awaits_removal(&self, key: &Key) -> bool {
+        let is_kept = |since: &Duration| (0..self.names.len()).any(|machine| self.has_kept(machine, key, *since));
+        self.forgotten.get(key).is_some_and(is_kept)
+    }
+
     /// On how many nodes the key should be, at least. A pin keeps the number that the setting had then.
     #[must_use]
     pub fn wanted(&self, key: &Key) -> usize {

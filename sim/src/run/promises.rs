@@ -133,8 +133,9 @@ impl Run {
                 };
                 let is_whole = !self.faults.has_damaged(&self.script, key, seen.now);
                 // Copies of a forgotten key go one by one.
-                let stays =
-                    truth.calm_for(key, seen.now).is_some_and(|calm| calm >= CALM) && !self.requests.is_pinning(key);
+                let stays = truth.calm_for(key, seen.now).is_some_and(|calm| calm >= CALM)
+                    && !truth.awaits_removal(key)
+                    && !self.requests.is_pinning(key);
                 if stays && is_whole && !seen.nodes.is_empty() && seen.nodes.iter().all(on_owners) {
                     self.checks.in_place.note(key);
                 }
