@@ -269,7 +269,7 @@ rights() {
   files='files|blocks::(downloads|prefetch)|packages::(commands|denials|images|models|protocols)|redirects|origins::tiers'
   others='doctor|events|exec|intents|monitoring|page'
   # These set up rules of their own.
-  own_setup='rights_cover_all_routes|authorizes_a_client'
+  own_setup='rights_cover_all_routes|authorizes_a_client|with_the_credential_of_a_forge'
   # With tokens, a node rejects foreign credentials, never redirects them, and confines symlinks to their folder.
   differs='only_what_is_part_of_the_key|one_instead_of_rule|a_write_is_not_redirected|a_link_gives_no_access|the_access_log_names'
   build_tests
