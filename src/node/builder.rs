@@ -176,8 +176,8 @@ impl NodeBuilder {
     /// Sets how long actors with state wait for a silent host, before they start empty. Default [`Node::GRACE_PERIOD`]. The wait is
     /// at most half the request timeout. Use the same value on all nodes, because the longest one applies.
     ///
-    /// The period goes on for as long as the host answers at all, and a host that only sends gets one more. A waiting node's own stalls
-    /// do not count towards it. Calls do not wait for a host that has restarted or left.
+    /// With gossip, the period goes on for as long as the host answers at all, and a host that only sends gets one more. A waiting node's
+    /// own stalls do not count towards it. Calls do not wait for a host that has restarted or left.
     #[must_use]
     pub fn grace_period(mut self, period: Duration) -> Self {
         self.grace_period = period;

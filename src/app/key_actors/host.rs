@@ -159,7 +159,12 @@ impl Host {
     }
 
     /// Returns a sign of life from a host that counts as dead. It dials with a longer timeout, because the host may be too busy to answer.
+    ///
+    /// With etcd, only the host's record counts. One that cannot reach etcd keeps answering, but neither returns nor hands over.
     fn listen_for(&self, host: &Participant) -> Option<SignOfLife> {
+        if self.home.shared.lifecycle.registered_until.load().is_some() {
+            return None;
+        }
         let net = &self.home.shared.peers.net;
         let address = self.group().view.member(&host.node).filter(|it| it.state == MemberState::Dead)?.address;
         net.dial_patiently(address);
